@@ -25,11 +25,11 @@ pub const PERMIT_PATH: &str = "permit";
 /// The maximum number of idle connections to a member: as many as a pull uses at the same time.
 const IDLE_MAX: usize = 8;
 
-/// The number of idle connections to all members that outlast a pause, and the length of that pause.
+/// Only the `KEPT_MAX` most recently used idle connections, over all members, stay open for longer than `PAUSE`.
 const KEPT_MAX: usize = 8;
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// The time after which these are closed too.
+/// The idle timeout of those most recently used connections.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 
 /// The maximum size of an answer that is read at once: a page of changes, or the largest manifest.
@@ -86,7 +86,7 @@ pub struct MemberClient {
 }
 
 impl MemberClient {
-    /// Sends nothing before the secret of this node is confirmed.
+    /// Creates a client. Its requests wait until this node's swarm secret is confirmed.
     pub fn new(
         runtime: Runtime,
         discovery: Discovery,
@@ -97,13 +97,15 @@ impl MemberClient {
         Self { runtime, discovery, idle: Arc::default(), sent, is_guest, is_confirmed }
     }
 
-    /// Waits until a starting member has asked the others who is excluded. False if it has switched to a new secret.
+    /// Waits until this node, while starting, has asked the other members who is excluded. False if the node has
+    /// switched to a new secret instead.
     pub fn confirmed(&self) -> impl Future<Output = bool> + Send + use<> {
         let mut is_confirmed = self.is_confirmed.clone();
         async move { is_confirmed.wait_for(|is_confirmed| *is_confirmed).await.is_ok() }
     }
 
-    /// Every request passes here, so that a guest reveals no names to other guests and takes none from them.
+    /// Prepares a request for sending. Every request passes here, so that a guest neither reveals repository names or
+    /// tags to other guests, nor takes any from them.
     async fn outgoing(&self, mut request: Request<Full<Bytes>>) -> Result<Outgoing, PeerError> {
         if !self.confirmed().await {
             return Err(PeerError::NotConnected);
@@ -163,7 +165,7 @@ impl MemberClient {
         timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
-    /// Like [`MemberClient::ask`], within the libp2p connection. For rare small requests that saves a connection.
+    /// Like [`MemberClient::ask`], over the libp2p connection. This saves a new connection for rare, small requests.
     pub async fn ask_over_libp2p(&self, node: &NodeId, request: Outgoing, limit: Duration) -> Answer {
         let whole = async {
             let stream = self.discovery.open_stream(node).await;
@@ -179,6 +181,7 @@ impl MemberClient {
         let mut idle = self.idle.lock();
         let mut uses: Vec<Duration> = idle.values().flatten().map(|(used, _)| *used).collect();
         uses.sort_unstable();
+        // Connections that were last used at or before this time are not among the `KEPT_MAX` most recent.
         let displaced = uses.iter().rev().nth(KEPT_MAX).copied();
         idle.retain(|_, senders| {
             senders
@@ -226,8 +229,8 @@ impl MemberClient {
         timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
-    /// Like [`MemberClient::ask`], for work that the member does for this node. Its 503 only says that the work failed,
-    /// so the error has the member's message instead.
+    /// Like [`MemberClient::ask`], for work that the member does for this node. The status 503 only says that the work
+    /// failed, so the error carries the member's message instead.
     pub async fn delegate(&self, node: &NodeId, request: Outgoing, limit: Duration) -> Answer {
         let whole = async {
             let response = self.send_on_any(node, request).await?;

@@ -35,8 +35,8 @@ pub fn stores_parts(member: &Member) -> bool {
     member.protocol >= PARTS
 }
 
-/// Whether a member may answer a request for `you/app` with the content of `docker.io/you/app`. One that has not
-/// described itself yet may.
+/// Whether a member may answer a request for `you/app` with the content of `docker.io/you/app`. True also while the
+/// member's protocol is unknown.
 pub fn may_resolve_short_names(member: &Member) -> bool {
     member.protocol == 0 || member.protocol == PARTS
 }

@@ -1,4 +1,4 @@
-//! A connection of a member that ends with its swarm or its secret. The HTTP server would keep it open.
+//! Ends a member's connection when the swarm or its secret changes. The HTTP server alone would keep it open.
 
 use std::io;
 use std::pin::Pin;
@@ -10,11 +10,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A connection that takes no more requests once it has expired.
 pub struct ExpiringStream<F> {
-    /// Bytes that were read, and are returned again.
+    /// Bytes that were already read from `stream`. Reads return them first.
     pub unread: Bytes,
     /// The connection.
     pub stream: PeerStream,
-    /// Asked before each read.
+    /// Called before each read; `true` aborts the connection.
     pub has_expired: F,
 }
 

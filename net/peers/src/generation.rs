@@ -1,4 +1,4 @@
-//! The order of the secrets of a swarm, and the members that they exclude. It has no I/O.
+//! Decides which secret a swarm uses after rotations, and tracks the members that the rotations exclude. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +10,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Generation {
-    /// Higher than that of each secret that it has replaced.
+    /// The generation number, higher than that of every secret that this one has replaced.
     pub number: u64,
     /// When the secret was made, in milliseconds since 1970.
     pub issued_ms: u64,
-    /// The ids of all members that were ever excluded, each with the time. None of them has the secret.
+    /// The ids of all members that were ever excluded, each with the time of its exclusion. None of them has the
+    /// secret.
     pub excluded: BTreeMap<String, u64>,
-    /// For each of them, the member that has excluded it, and those that have passed that on.
+    /// For each excluded member, the member that excluded it and the members that passed the exclusion on.
     pub sources: BTreeMap<String, BTreeSet<String>>,
-    /// Those in whose exclusion this node has taken part. What another node says here never counts.
+    /// The members in whose exclusion this node has taken part. This field is never taken from another node.
     pub witnessed: BTreeSet<String>,
 }
 
@@ -31,7 +32,7 @@ pub enum Relation {
     Successor,
     /// Both have replaced the same secret. `is_greater` compares their bytes.
     Concurrent {
-        /// Whether that of the other member is the greater one.
+        /// Whether the other member's secret is the greater one.
         is_greater: bool,
     },
 }
@@ -50,11 +51,12 @@ impl Relation {
 /// What a node does about the secret of another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It keeps its secret, of which it knows more now.
+    /// The node keeps its secret, and updates what it knows about it.
     Learn(Generation),
-    /// It takes the other secret.
+    /// The node adopts the other secret.
     Follow(Generation),
-    /// Each secret is known to a member that the other excludes, so it makes a third one.
+    /// The node makes a third secret, because neither is usable: for example, each is known to a member that the other
+    /// excludes.
     Renew(Generation),
 }
 
@@ -69,9 +71,10 @@ impl Generation {
         self.excluded.iter().filter(|(id, _)| !other.excluded.contains_key(*id))
     }
 
-    /// What a member has `told`, without the exclusions that come from a machine that was excluded before. A member that
-    /// has reached only that machine could otherwise carry its revenge into the swarm. The machine can lie about the
-    /// time, which a witness of its exclusion therefore ignores.
+    /// Returns the generation `told` without the exclusions that come from a machine that was itself excluded earlier.
+    ///
+    /// Otherwise that machine could exclude others in turn, through a member that has reached nobody else. The machine
+    /// can lie about the time, so a node that witnessed its exclusion ignores the time.
     pub fn vetted(&self, mut told: Self, teller: &NodeId) -> Self {
         for (id, at_ms) in Vec::from_iter(told.beyond(self).map(|(id, at_ms)| (id.clone(), *at_ms))) {
             let mut sources = told.sources.remove(&id).unwrap_or_default();
@@ -110,14 +113,16 @@ impl Generation {
         }
     }
 
-    /// The generation of a secret that replaces this one, of which its sender has said `told`.
+    /// The generation of the secret that replaces this one. `told` is what its sender has said about the new secret.
     pub fn successor(&self, told: &Self) -> Self {
         let number = told.number.max(self.number.saturating_add(1));
         Self { number, issued_ms: told.issued_ms, ..self.merge(told) }
     }
 
-    /// `None` if there is nothing to do, or the other member must follow this one. `was_replaced`: whether this node
-    /// has had the other secret, which then never returns.
+    /// Decides what to do about another member's secret; `None` if nothing, or if the other member must follow this
+    /// node.
+    ///
+    /// `was_replaced` says that this node had the other secret before. A replaced secret is never used again.
     pub fn step(&self, other: &Self, relation: Relation, was_replaced: bool) -> Option<Step> {
         let is_stricter = other.beyond(self).next().is_some();
         let is_laxer = self.beyond(other).next().is_some();

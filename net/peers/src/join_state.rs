@@ -1,4 +1,4 @@
-//! What a node remembers of its last join, until all that follows from it is done.
+//! Stores the state of a node's last join of a swarm, until all work that follows from the join is done.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,7 +12,7 @@ use crate::state::State;
 
 const FILE: &str = "join";
 
-/// The number of changed tags that are kept for the status. The log has all.
+/// The maximum number of replaced tags that are kept for the status. The log has all of them.
 const REPLACED_MAX: usize = 1_000;
 
 /// The file's content. Times are milliseconds since 1970.
@@ -31,11 +31,11 @@ pub struct JoinRecord {
     pub former_members: BTreeSet<String>,
     /// The fingerprint of the configured token, if the node has left that swarm.
     pub ignored_token: Option<String>,
-    /// Whether it has yet to get its share of the replicas.
+    /// Whether the node has yet to get its share of the replicas.
     pub is_filling: bool,
-    /// What it has brought.
+    /// The repositories that the node had before the join, and has not compared with the swarm's yet.
     pub uncompared: Uncompared,
-    /// Some of the tags that its join has replaced.
+    /// Some of the tags that the join has replaced.
     pub replaced: Vec<ReplacedTag>,
     /// The number of all such tags.
     pub replaced_count: usize,
@@ -45,12 +45,12 @@ pub struct JoinRecord {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Uncompared {
-    /// None is left.
+    /// All repositories have been compared.
     #[default]
     Nothing,
-    /// All that were pushed here.
+    /// All repositories that were pushed to this node.
     All,
-    /// Those that it does not share yet.
+    /// Only these repositories, which the node does not share yet.
     Only(Vec<RepositoryName>),
 }
 
@@ -97,12 +97,12 @@ impl JoinState {
         self.files.save(FILE, &record).await
     }
 
-    /// Records a tag that the join has changed. Returns false if that is known.
+    /// Records a tag that the join has changed. Returns false if it was recorded already with the same image.
     pub(crate) fn note_replaced(&self, tag: ReplacedTag) -> bool {
         let mut record = self.record();
         let is_same = |known: &&mut ReplacedTag| known.repository == tag.repository && known.tag == tag.tag;
         if let Some(known) = record.replaced.iter_mut().find(is_same) {
-            // Members that are behind know older images of the tag.
+            // Update the entry: it may have come from a lagging member that knew an older image of the tag.
             let is_news = known.image != tag.image;
             if is_news {
                 *known = tag;

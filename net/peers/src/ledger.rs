@@ -1,4 +1,5 @@
-//! Queries of the ledger of this node that several parts of the swarm need.
+//! Queries of this node's ledger (its metadata store) that several parts of the swarm need. A *name* is a tag or the
+//! digest of a manifest.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +9,14 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
 use dockless_registry::{Error, Registry};
 
-/// With more names since the position of a request, the response has all.
+/// If more names than this have changed since the ledger position in a request, the response lists all names.
 pub const CHANGED_MAX: usize = 20_000;
 
-/// The tags of a pushed manifest that count as pushed with it.
+/// The maximum number of a pushed manifest's tags that count as pushed with it.
 const TAGS_MAX: usize = 100;
 
-/// Whether a tag points to a digest, or an image has it as a layer. An index may lack platforms.
+/// Whether a tag points to a digest, or an image has it as a layer. An entry of an index does not count, because an
+/// index may lack platforms.
 pub fn must_exist(registry: &Registry, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
     let view = registry.stored().view()?;
     if !view.tags_of(repository, digest, 1)?.is_empty() {
@@ -73,7 +75,7 @@ pub fn blobs_of(
     Ok(blobs.map(|one| one.digest).collect())
 }
 
-/// Those of [`blobs_of`] that are in `parts`, or all.
+/// The blobs of [`blobs_of`] that are in `parts`; all of them for `None`.
 pub fn blobs_in(
     view: &View,
     repository: &RepositoryName,
@@ -91,7 +93,7 @@ pub fn latest_changes(
     repository: &RepositoryName,
     mut names: BTreeSet<Reference>,
 ) -> Result<Vec<NameChange>, Error> {
-    // A tag that was pushed again has a new time, but no event of its own.
+    // Add the tags of each manifest: a tag that was pushed again has a new time, but no event of its own.
     for name in names.clone() {
         if let Reference::Digest(digest) = name {
             names.extend(view.tags_of(repository, &digest, TAGS_MAX)?.into_iter().map(Reference::Tag));

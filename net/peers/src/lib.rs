@@ -1,7 +1,10 @@
 //! A node among the members of its swarm.
 //!
-//! [`Peers`] has its identity, its connections and what it knows of each member. The [`Locator`] finds the members that
-//! have a repository, or should have it. [`wire`] defines their messages.
+//! [`Peers`] has the node's identity, its connections and what it knows of each member. The [`Locator`] finds the
+//! members that have a repository, or should have it. [`wire`] defines the messages between members.
+//!
+//! A *name* is a tag or the digest of a manifest. Members exchange signed *changes* of names, and the latest change
+//! wins. A *holder* is a member that has content of a repository, and a *writer* is one that changes its names.
 
 mod client;
 pub mod compat;

@@ -1,8 +1,9 @@
 //! Finds the members that have a repository, and those that should hold its replicas.
 //!
-//! Each repository has a [`directory`] on the members closest to it. This node registers its [`claims`] there, and a
-//! [`lookup`] reads it. [`holders`] turns the result into members to ask for content, [`placement`] into replica
-//! holders.
+//! Each repository has a [`directory`], a list of the members that have it, kept by the members whose ids are closest
+//! to the hash of its name. This node registers its [`claims`] (what it has of the repository) there, and a [`lookup`]
+//! reads the directory. [`holders`] turns the result into members to ask for content, [`placement`] into the members
+//! that should keep replicas.
 
 mod claims;
 mod directory;
@@ -26,7 +27,7 @@ use self::claims::Claims;
 use self::holders::Located;
 use crate::peers::Peers;
 
-/// The state of replication that lookups read. Replication implements it, and is built on lookups.
+/// The replication state that lookups read. It is a trait because replication itself depends on lookups.
 pub trait LocalReplicas: Send + Sync {
     /// The role of this node for a repository.
     fn role_in(&self, repository: &RepositoryName) -> ReplicaRole;
@@ -34,8 +35,8 @@ pub trait LocalReplicas: Send + Sync {
     /// The other members that have confirmed a replica of a repository.
     fn confirmed_holders(&self, repository: &RepositoryName) -> BTreeSet<NodeId>;
 
-    /// The members that get offers, and whether this node must notice their loss. The replica holders watch each other,
-    /// so a node that has handed over need not.
+    /// The members to which this node offers replicas, each with whether this node must notice its loss. Replica
+    /// holders watch each other, so a node that has handed its replicas over need not watch them.
     fn partners(&self) -> BTreeMap<NodeId, bool>;
 
     /// The members from which this node is receiving a replica of a repository.
@@ -44,7 +45,7 @@ pub trait LocalReplicas: Send + Sync {
     /// Whether the blobs of a repository are spread over more members than `swarm.copies`.
     fn is_spread(&self, repository: &RepositoryName) -> bool;
 
-    /// Whether a new member has come since this one was lost, and may be its replacement.
+    /// Whether a new member has joined since `member` was lost, and may be its replacement.
     fn is_replaced(&self, member: &Member) -> bool;
 
     /// Whether this node is handing over its replicas.
@@ -54,11 +55,11 @@ pub trait LocalReplicas: Send + Sync {
 /// The role of this node in the replication of a repository.
 #[derive(Clone, Copy, Default)]
 pub struct ReplicaRole {
-    /// Whether it keeps a replica.
+    /// Whether this node keeps a replica.
     pub is_holder: bool,
     /// Whether the replica holders have everything without this node.
     pub is_handed_over: bool,
-    /// Whether it holds blobs of a spread repository.
+    /// Whether this node holds blobs of a spread repository.
     pub has_parts: bool,
 }
 
@@ -69,7 +70,7 @@ pub struct Locator {
     directory: Mutex<Directory<RepositoryName>>,
     claims: Claims,
     located: Located,
-    /// The member that had content of a repository last.
+    /// For each repository, the member that was last seen with its content.
     likeliest: Lru<RepositoryName, NodeId>,
 }
 

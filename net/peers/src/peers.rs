@@ -53,7 +53,7 @@ pub type Received = Family<[(&'static str, String); 1], Counter>;
 pub struct Peers {
     pub runtime: Runtime,
     pub key: NodeKey,
-    /// The keys that it had before.
+    /// The keys that this node had before.
     pub retired_keys: Vec<NodeKey>,
     pub position: Position,
     /// When the node began to look for members; `None` if it has just created the swarm.
@@ -63,7 +63,7 @@ pub struct Peers {
     pub discovery: Discovery,
     pub client: MemberClient,
     pub sharing: Sharing,
-    /// Set if this node and all that it knows are guests.
+    /// Set if this node is a guest. All nodes that it is connected to are then guests too.
     pub guest: Option<Arc<Guest>>,
     pub registry: InternalRegistry,
     pub tags: Arc<TagGuard>,
@@ -91,7 +91,7 @@ impl Peers {
         self.sharing.settings.role == Role::Cache
     }
 
-    /// Runs work until the node leaves the swarm or reconnects; `None` then.
+    /// Runs `work` to its end; `None` if the node leaves the swarm or reconnects first.
     pub async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             () = self.stopping.requested() => None,
@@ -147,7 +147,7 @@ impl Peers {
 
     /// Counts bytes that were received from a member.
     pub fn received(&self, from: &Member, bytes: u64) {
-        // Guests have a new id after each start.
+        // Guests share one label, because they have a new id after each start.
         let member = if self.guest.is_some() { "guests".to_owned() } else { label(from) };
         self.received.get_or_create(&[("member", member)]).inc_by(bytes);
         self.received_total.inc_by(bytes);

@@ -12,7 +12,7 @@ pub enum Private {
     /// Members that share their accounts with this node.
     #[default]
     Shared,
-    /// Nobody: they are not copied to other members.
+    /// Nobody: private repositories are not copied to other members.
     Nobody,
     /// Members with access control. Each applies its own rules to its own users.
     Members,
@@ -21,10 +21,10 @@ pub enum Private {
 /// What a node does for the swarm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// It keeps replicas and a directory.
+    /// The node keeps replicas and a directory.
     #[default]
     Storage,
-    /// It only pulls and passes on, so that it can come and go without moving data.
+    /// The node only pulls content and passes it on, so it can come and go without moving data.
     Cache,
 }
 
@@ -41,7 +41,7 @@ pub struct Settings {
     pub mdns: bool,
     /// The host name that others see.
     pub name: String,
-    /// Whether it keeps replicas.
+    /// Whether the node keeps replicas.
     pub role: Role,
     /// Where the node is: members with the same text are near each other. Empty for no zone.
     pub zone: String,
@@ -50,7 +50,7 @@ pub struct Settings {
     /// The number of nodes that must have the content before a push is acknowledged. `None`: one, but a push waits
     /// some seconds for a second copy.
     pub acknowledge: Option<usize>,
-    /// The time after which a disconnected member is replaced as a replica holder of replicas.
+    /// The time after which a disconnected member is replaced as a replica holder.
     pub absent_after: Duration,
     /// How long a node keeps an unused replica after enough other members have the repository.
     pub surplus_after: Duration,
@@ -62,8 +62,7 @@ pub struct Settings {
     pub private: Private,
     /// How many bytes per second the node sends to other members at most.
     pub upload_limit: Option<u64>,
-    /// Members without access control whose changes of tags are accepted by a node with access control: prefixes of
-    /// their ids.
+    /// Id prefixes of members without access control whose tag changes this node accepts even if it has access control.
     pub writers: Vec<String>,
     /// Whether the node is an agent, which never shares accounts.
     pub is_agent: bool,

@@ -1,4 +1,4 @@
-//! Permissions between members.
+//! Decides which repositories other members may read, and whose changes this node accepts.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ const PAGE: usize = 1_000;
 /// The maximum number of repositories that are checked for a shared one with a blob.
 const REPOSITORIES_MAX: usize = 1_000;
 
-/// The rules of this node.
+/// This node's rules for sharing with other members.
 #[derive(Clone)]
 pub struct Sharing {
     pub settings: Arc<Settings>,
@@ -59,7 +59,8 @@ impl Sharing {
             || (self.settings.private == Private::Shared && self.shares_accounts && self.has_accounts())
     }
 
-    /// Whether a member has no say in a repository, because a user of its own may have the name of the owner.
+    /// Whether a member's view of a repository is ignored. A member with other accounts may have a different user with
+    /// the name of the repository's owner.
     pub fn excludes(&self, member: &Member, repository: &RepositoryName) -> bool {
         !member.shares_accounts
             && !self.settings.is_writer(&member.node)
@@ -79,8 +80,9 @@ impl Sharing {
         self.is_offered(repository) && !self.is_shared(repository)
     }
 
-    /// Whether this node accepts a change of a tag. A node with access control only accepts changes of such nodes:
-    /// otherwise, everybody could overwrite its protected tags through an open node.
+    /// Whether this node accepts a change of a tag. A node with access control accepts only changes of nodes with
+    /// access control, and of configured writers. Otherwise anybody could overwrite its protected tags through an open
+    /// node.
     pub(crate) fn accepts(&self, change: &NameChange) -> bool {
         !self.has_accounts() || change.accounts || self.settings.is_writer(&change.stamp.node)
     }
@@ -90,7 +92,8 @@ impl Sharing {
         !self.has_accounts() || member.accounts || self.settings.is_writer(&member.node)
     }
 
-    /// Whether a member's accounts make it distrust no node that this one trusts.
+    /// Whether this node's access control is at least as strict as a member's, so that the member trusts every node
+    /// that this one trusts.
     pub fn is_as_strict_as(&self, member: &Member) -> bool {
         !member.accounts || self.has_accounts() && (self.shares_accounts || !member.shares_accounts)
     }
@@ -135,7 +138,7 @@ impl Sharing {
         Ok(holders.into_iter().find(|name| self.may_read(member, name)))
     }
 
-    /// Whether this node has content of a repository, or a digest in any repository that the member may read.
+    /// Whether this node has a digest in any repository that the member may read. Always false for a tag.
     pub fn has(&self, member: Option<&Member>, name: &Reference) -> Result<bool, Error> {
         let Reference::Digest(digest) = name else { return Ok(false) };
         let view = self.registry.stored().view()?;

@@ -27,11 +27,11 @@ const HONOURED_MAX: usize = 32;
 pub struct State {
     runtime: Runtime,
     directory: PathBuf,
-    /// Held during a write, because two writes of one file would share its temporary file.
+    /// Held during a write, because two writes of one file would use the same temporary file.
     writing: Arc<Mutex<()>>,
 }
 
-/// A replaced secret, and the members that get the current one with it until a time.
+/// A replaced secret, and the members that can exchange it for the current secret until `until_ms`.
 #[derive(Serialize, Deserialize)]
 pub struct FormerToken {
     token: String,
@@ -181,14 +181,14 @@ impl State {
         Ok(former.filter(|former| former.secret != successor.secret).collect())
     }
 
-    /// From now on, no replaced secret gets the current one, which may be that of another swarm.
+    /// Stops exchanging replaced secrets for the current one, which may be that of another swarm.
     pub async fn expire_former(&self) -> io::Result<()> {
         let mut replaced = self.replaced().await?;
         replaced.iter_mut().for_each(|former| former.until_ms = 0);
         self.save("replaced", &replaced).await
     }
 
-    /// Reads a JSON file without which the node can work. A missing or damaged one gives the default.
+    /// Reads an optional JSON file. A missing or damaged file gives the default.
     pub async fn load<T: DeserializeOwned + Default>(&self, name: &str) -> T {
         let bytes = self.read(name).await.ok().flatten().unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()

@@ -11,7 +11,8 @@ use dockless_registry::Attestation;
 use dockless_transport::{Contact, Member, position_of};
 use serde::{Deserialize, Serialize};
 
-/// Blobs from this size on are exchanged in pieces. For smaller ones, the messages to all neighbours would be a notable part.
+/// Blobs from this size on are exchanged in pieces. For smaller blobs, the messages to all neighbours would be a
+/// notable part of the traffic.
 pub const EXCHANGED_BYTES_MIN: u64 = (64 << 10) + 1;
 
 /// The maximum number of names in a page.
@@ -46,7 +47,7 @@ pub struct Changes {
     /// Whether the responding node has lost members that may be the only holders.
     #[serde(default)]
     pub holders_away: bool,
-    /// The number of storage members that it reaches.
+    /// The number of storage members that the responding node reaches.
     #[serde(default)]
     pub connected: usize,
     /// The answer to the parameter `lookup`. Earlier releases have none.
@@ -60,23 +61,23 @@ pub struct Changes {
 pub struct LookupAnswer {
     #[serde(rename = "standing")]
     pub(crate) status: NodeStatus,
-    /// What it has itself.
+    /// What the responding member itself has of the repository.
     pub(crate) claim: Option<Claim>,
     pub(crate) holders: Vec<(Hint, Claim)>,
     pub(crate) writers: Vec<Hint>,
     pub(crate) readers: Vec<Hint>,
     /// Storage members close to the repository.
     pub(crate) closer: Vec<Hint>,
-    /// The replica holders that it has lost.
+    /// The replica holders that the responding member has lost.
     pub(crate) away: Vec<String>,
     /// The member that last announced a change of the first name.
     pub announced_by: Option<String>,
-    /// The member that last announced a change of the tag to this one, and when, in milliseconds since 1970. Earlier
-    /// releases send none.
+    /// The member that last announced a change of the tag to the responding member, and when, in milliseconds since
+    /// 1970. Earlier releases send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub announcement: Option<(Hint, u64)>,
     pub(crate) is_hot: bool,
-    /// How much longer its changes of the name are current.
+    /// The remaining lease: how much longer the member's changes of the name count as current.
     pub lease_ms: Option<u64>,
 }
 
@@ -85,9 +86,9 @@ pub struct LookupAnswer {
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct NodeStatus {
-    /// Whether it has been a storage member for long enough to have its directory.
+    /// Whether the node has been a storage member for long enough to have received its directory entries.
     pub(crate) is_established: bool,
-    /// Whether the directories know everything that it has, so that it need not be asked otherwise.
+    /// Whether the directories know everything that the node has, so that it is asked only if they list it.
     pub is_registered: bool,
     /// Whether it offers images of engines, which appear without notice.
     pub(crate) has_engines: bool,
@@ -170,7 +171,7 @@ impl Change {
         self.verified_unless(|_| false)
     }
 
-    /// The same, without a second check of a change that `is_stored` with this signature.
+    /// Like `verified`, but skips the signature check if `is_stored` finds the same change with the same signature.
     pub(crate) fn verified_unless(self, is_stored: impl FnOnce(&NameChange) -> bool) -> Option<NameChange> {
         let signature: [u8; SIGNATURE_BYTES] = hex::decode(&self.signature)?.try_into().ok()?;
         let name = Reference::parse(&self.name).ok()?;
@@ -206,13 +207,13 @@ pub struct Names {
     pub surroundings: Option<Surroundings>,
 }
 
-/// The storage members around a member, which the one that asks it may not know.
+/// The storage members around the responding member, which the asking node may not know.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Surroundings {
-    /// The closest ones that it reaches.
+    /// The closest storage members that the responding member reaches.
     pub(crate) neighbours: Vec<Hint>,
-    /// The ids of those that it has lost, and when it last saw them, in milliseconds since 1970.
+    /// The ids of the storage members that it has lost, and when it last saw them, in milliseconds since 1970.
     pub(crate) lost: Vec<(String, u64)>,
 }
 
@@ -229,7 +230,7 @@ pub struct Offer {
     /// image, and never seen the tag.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<(Tag, Digest)>,
-    /// Of a spread repository, the only blobs to store.
+    /// For a repository whose blobs are spread over many members, the parts whose blobs the receiver stores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<Parts>,
 }
@@ -261,7 +262,7 @@ pub struct Receipt {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Summary {
     pub repository: RepositoryName,
-    /// One for each bucket, in hexadecimal.
+    /// One checksum for each bucket, in hexadecimal.
     pub checksums: Vec<String>,
     /// As in an [`Offer`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -285,7 +286,7 @@ pub struct Heartbeat {
 /// The response to a [`Heartbeat`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HeartbeatReply {
-    /// The sender echoes it in its next heartbeat, which reveals clones.
+    /// A number that the heartbeat's sender echoes in its next heartbeat. This reveals clones: two nodes with one key.
     pub sequence: u64,
     /// Whether another running node had the key of the sender first.
     pub is_clone: bool,
@@ -297,10 +298,10 @@ pub struct HeartbeatReply {
     /// Whether both nodes share the accounts and settings, and their checksums differ.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rows_differ: bool,
-    /// The start of the responding node, and its clock in milliseconds since 1970. Earlier releases send neither.
+    /// Identifies the responding node's process. Earlier releases do not send it.
     #[serde(default)]
     pub instance: Option<u64>,
-    /// See `instance`.
+    /// The responding node's clock, in milliseconds since 1970. Earlier releases do not send it.
     #[serde(default)]
     pub now_ms: Option<u64>,
 }
@@ -320,13 +321,13 @@ pub struct FetchRequest {
     pub digest: Digest,
 }
 
-/// The body of `POST /peer/v1/ticket`: the last place in the chain of those who pull from a repository.
+/// The body of `POST /peer/v1/ticket`: asks for the last place in the chain of nodes that pull from a repository.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TicketRequest {
     pub repository: RepositoryName,
 }
 
-/// The response, which is a ticket of `net/pieces`.
+/// The response to a `TicketRequest`: a ticket of `net/pieces`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TicketAnswer {
     pub queue: u32,
@@ -340,9 +341,9 @@ pub struct TicketAnswer {
 pub struct Rotation {
     /// The new token.
     pub token: String,
-    /// The members that may still get it with the old secret.
+    /// The members that may still get the new token with the old secret.
     pub members: Vec<String>,
-    /// What the receiver needs to pass it on. Earlier releases have none.
+    /// What the receiver needs to pass the rotation on. Earlier releases have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gossip: Option<Gossip>,
 }

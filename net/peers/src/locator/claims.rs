@@ -1,4 +1,5 @@
-//! Keeps the directories of other members informed of what this node has.
+//! Registers this node's claims in the directories of other members. A claim says what the node has of a repository,
+//! such as a replica or a cached copy.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::compat;
 use crate::sessions::Sessions;
 use crate::wire::position;
 
-/// How often the node looks for changes of the members, and how often for changes of all its claims.
+/// How often the node checks for membership changes, and how often it rechecks all its claims.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const LIST_EVERY: Duration = Duration::from_secs(10);
 
@@ -29,10 +30,11 @@ const REPEATED_AFTER: Duration = Duration::from_secs(3600);
 /// The number of repositories that are registered at the same time.
 const AT_ONCE: usize = 8;
 
-/// With this many caches in the directory, another one is not worth a lookup of its own.
+/// If the directory lists this many cached copies, registering another is not worth a separate lookup.
 const CACHES_ENOUGH: usize = 8;
 
-/// The number of names and of manifests that are searched for a change of this node. With more, one is assumed.
+/// The maximum number of names, and of manifests, that are searched for a change made by this node. A repository with
+/// more is assumed to have such a change.
 const SEARCHED_MAX: usize = 20_000;
 
 /// The number of names that are read at once.
@@ -52,7 +54,7 @@ pub(super) struct Claims {
     changed: Mutex<BTreeSet<RepositoryName>>,
     /// The repositories that engines offered when they were last listed.
     of_engines: Mutex<BTreeSet<RepositoryName>>,
-    /// Whether a repository has a change of this node.
+    /// For each repository, whether it has a change made by this node.
     authored: Lru<RepositoryName, bool>,
 }
 
@@ -78,12 +80,12 @@ impl Default for Claims {
 }
 
 impl Locator {
-    /// The claim of this node on a repository may have changed.
+    /// Notes that this node's claim on a repository may have changed.
     pub fn note_change(&self, repository: &RepositoryName) {
         self.claims.changed.lock().insert(repository.clone());
     }
 
-    /// A client has changed a repository on this node.
+    /// Notes that a client has changed a repository on this node.
     pub fn note_own_change(&self, repository: &RepositoryName) {
         self.claims.authored.insert(repository.clone(), true);
         self.note_change(repository);
@@ -116,7 +118,7 @@ impl Locator {
         if has_images && role.has_parts {
             return Some(Claim::Part);
         }
-        // Without replication, any holder may be the heir of a member that has left.
+        // Without replication, claim a replica: any holder may have taken over from a member that has left.
         let is_alone = self.peers.sharing.settings.copies == 1 && !self.peers.is_cache();
         of_engine.max(has_images.then_some(if is_alone { Claim::Replica } else { Claim::Copy }))
     }
@@ -129,7 +131,8 @@ impl Locator {
         })
     }
 
-    /// Whether this node keeps a repository as a replica holder or as its writer, and has not just pulled or deleted.
+    /// Whether this node keeps a repository as a replica holder or as its writer. Having only pulled from it or deleted
+    /// in it does not count.
     pub fn has_replica(&self, repository: &RepositoryName) -> bool {
         match self.claim(repository) {
             Some(Claim::Replica) => self.replicas.role_in(repository).is_holder,
@@ -146,9 +149,9 @@ impl Locator {
         match pusher {
             _ if self.replicas.role_in(repository).is_holder => true,
             Some(node) if self.own_ids().contains(&node) => true,
-            // This node may be its heir.
+            // The pusher is not a known member, so this node may have taken over from it.
             Some(node) => is_unreplicated && self.peers.discovery.member(&node).is_none(),
-            // It may be from before this node joined.
+            // The pusher is unknown, so the push may be from before this node joined.
             None => is_unreplicated && self.claim(repository) == Some(Claim::Original),
         }
     }
@@ -167,6 +170,7 @@ impl Locator {
         let own = self.own_ids();
         let is_own = |change: &NameChange| own.contains(&change.stamp.node);
         let view = self.peers.registry.stored().view()?;
+        // Cursors: `Some(None)` is the start of a list, and `None` means that the list has ended.
         let mut name = Some(None);
         let mut digest = Some(None);
         for _ in 0..SEARCHED_MAX / PAGE {
@@ -269,6 +273,7 @@ impl Locator {
     }
 
     fn needs_registration(&self, repository: &RepositoryName, now: Duration) -> bool {
+        // Test with a member that has the widest access: if it may not read the repository, no member may.
         let mut privileged = Member::new(self.peers.discovery.id());
         (privileged.accounts, privileged.shares_accounts) = (true, true);
         if !self.peers.sharing.may_read(Some(&privileged), repository) {
@@ -305,7 +310,7 @@ impl Locator {
         }
     }
 
-    /// Forgets the silence of members that get no heartbeats, which would end it.
+    /// Clears the silent mark of members that get no heartbeats, because no heartbeat reply would clear it.
     fn forget_silence(&self) {
         for node in self.peers.statuses.silent() {
             let member = self.peers.member(&node);
@@ -315,7 +320,8 @@ impl Locator {
         }
     }
 
-    /// Keeps the members in the table on which this node relies, and has them probed where it must notice their loss.
+    /// Keeps the members on which this node relies in the routing table, and has those probed whose loss it must
+    /// notice.
     fn watch_replica_holders(&self, neighbours: &[Neighbour]) {
         let every = (self.peers.sharing.settings.absent_after / 2).clamp(PROBED_EVERY_MIN, PROBED_EVERY_MAX);
         let mut watched: HashMap<NodeId, Option<Duration>> = self

@@ -1,4 +1,5 @@
-//! The directory of this node: answers the lookups of other members, and hands entries over to closer ones.
+//! This node's directory, which lists who has, changes and reads the repositories whose keys are close to the node's
+//! id. It answers the lookups of other members, and hands entries over to members that are closer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,12 +27,12 @@ const HANDED_AT_ONCE: usize = 1_000;
 /// The time limit for one such request.
 const HANDED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether a member may keep a directory. One that was idle before this node restarted has not said so yet.
+/// Whether a member may keep a directory. An idle member counts: after a restart of this node, its protocol is unknown.
 pub(super) fn keeps_directory(member: &Member) -> bool {
     member.is_reachable() && !member.is_cache && (compat::has_directories(member) || member.idle)
 }
 
-/// Tells whether two nodes take the same members for the closest.
+/// A checksum of the members closest to `key`. Two nodes compare it to see whether they agree on these members.
 pub(super) fn checksum(key: Position, members: &[(NodeId, Position)]) -> u64 {
     let nodes = closest(key, members.iter().copied(), DIRECTORY_MEMBERS);
     nodes
@@ -49,8 +50,8 @@ impl Locator {
         members
     }
 
-    /// Records a query in the directory. Returns the members that it names, and apart from them the replica holders
-    /// that are away.
+    /// Records a query in the directory. Returns the members that the directory lists, and separately the replica
+    /// holders that are unreachable.
     pub fn consult(&self, repository: &RepositoryName, node: NodeId, query: Query) -> (Listing, Vec<NodeId>) {
         let key = position(repository);
         let now = self.peers.runtime.clock.monotonic();
@@ -98,14 +99,14 @@ impl Locator {
         is_there.then_some(announcement)
     }
 
-    /// After a change, the time until which other members may serve what it replaced.
+    /// After a change, the time until which other members may still serve the old tags under a lease.
     pub fn leased_until(&self, repository: &RepositoryName) -> Option<Duration> {
         let key = position(repository);
         let now = self.peers.runtime.clock.monotonic();
         self.directory.lock().may_be_leased(key, repository, now).then_some(now + LEASE)
     }
 
-    /// A lookup at `at` has found that members may hold leases on the tags of a repository.
+    /// Records that a lookup at the time `at` has found that members may hold leases on the tags of a repository.
     pub fn note_leases(&self, repository: &RepositoryName, at: Duration) {
         self.directory.lock().note_leases(position(repository), repository, at);
     }
@@ -154,7 +155,7 @@ impl Locator {
         };
         let mut nodes = closest(key, members.into_iter(), count);
         if asker.accounts {
-            // It believes only the directories of members with accounts.
+            // An asker with accounts trusts only the directories of members with accounts, so add the closest of those.
             let trusted = self
                 .peers
                 .discovery
@@ -179,7 +180,8 @@ impl Locator {
         neighbours
     }
 
-    /// Passes claims to the members that have become responsible for them. Distant holders do not notice that.
+    /// Passes claims to the members that have become responsible for them. Distant holders would not notice the change,
+    /// and so would not register again.
     pub(super) fn hand_over_claims(self: &Arc<Self>, before: &[Neighbour], after: &[Neighbour]) {
         let handovers = self.directory.lock().handovers(before, after, self.peers.runtime.clock.monotonic());
         for (node, mut claims) in handovers {
@@ -187,7 +189,7 @@ impl Locator {
             self.peers.spawn("hand over a directory", async move {
                 let Some(member) = locator.peers.discovery.reach(&node).await else { return };
                 let peers = &locator.peers;
-                // A new member may not know of the departure, and would wait for that holder.
+                // Drop the claims of holders that have left: a new member may not know that, and would wait for them.
                 let is_gone = |node| peers.discovery.member(&node).is_none() && peers.departures.has_left(&node);
                 claims.retain(|claim| peers.sharing.may_read(Some(&member), &claim.name) && !is_gone(claim.holder));
                 for claims in claims.chunks(HANDED_AT_ONCE) {

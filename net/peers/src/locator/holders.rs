@@ -1,4 +1,4 @@
-//! Chooses the members to ask for content of a repository.
+//! Chooses the members to ask for content of a repository. The holders, which have some of its content, come first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,12 +29,12 @@ const REMEMBERED_MAX: usize = 2_000;
 /// How long only the likeliest member is asked, before all others are.
 pub const ASKED_ALONE_FOR: Duration = Duration::from_millis(200);
 
-/// Among so many members, the likeliest one is asked alone for longer. A rollout keeps it busy, and without the wait, all
-/// members would connect to all others.
+/// From this number of members on, the likeliest member is asked alone for longer. A rollout keeps it busy, and without
+/// the wait, all members would connect to each other.
 pub const MANY_MEMBERS: usize = 6;
 const AMONG_MANY_ALONE_FOR: Duration = Duration::from_secs(1);
 
-/// How long only the likeliest of so many members is asked.
+/// How long only the likeliest member is asked when there are `members` candidates.
 #[must_use]
 pub fn asked_alone_for(members: usize) -> Duration {
     if members < MANY_MEMBERS { ASKED_ALONE_FOR } else { AMONG_MANY_ALONE_FOR }
@@ -43,7 +43,7 @@ pub fn asked_alone_for(members: usize) -> Duration {
 /// How long the members of one stage of a search are asked before those of the next.
 const STAGE_ALONE_FOR: Duration = Duration::from_secs(2);
 
-/// The same if one of them is unresponsive, or an upstream registry waits for the result.
+/// The shorter wait if a member of the stage is unresponsive, or if a working upstream registry is the alternative.
 const DOUBTFUL_ALONE_FOR: Duration = Duration::from_millis(300);
 
 /// The result of the last lookup of each repository, and when it began.
@@ -55,14 +55,14 @@ impl Default for Located {
     }
 }
 
-/// The members that are asked for content, in the order of their cost.
+/// The stages of a search, the cheapest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SearchStage {
-    /// Those that offer it, or that an earlier lookup has found.
+    /// Members that offer the repository, or that an earlier lookup has found.
     Known,
-    /// Those that the directory names now.
+    /// Members that the directory lists now.
     Listed,
-    /// Any near members, which may have it in another repository or from an upload.
+    /// Any near members, which may have the content in another repository or from an upload.
     Near,
     Done,
 }
@@ -78,16 +78,16 @@ pub struct Search<'a> {
 
 /// What some members have answered.
 pub struct Answers<T> {
-    /// What one of them has.
+    /// The content, if a member has it.
     pub found: Option<T>,
-    /// Whether one does not have the content.
+    /// Whether some member has answered that it lacks the content.
     pub absent: bool,
-    /// The error of one that gave no answer.
+    /// The error of a member that gave no answer.
     pub failed: Option<SourceError>,
 }
 
 impl<T> Answers<T> {
-    /// Before any member has answered.
+    /// The state before any member has answered.
     pub fn none() -> Self {
         Self { found: None, absent: false, failed: None }
     }
@@ -104,7 +104,8 @@ impl<T> Answers<T> {
 }
 
 impl Search<'_> {
-    /// Lets `ask` ask more and more members until one has the content. Those that are late do not hold up the next.
+    /// Calls `ask` with further members, stage by stage, until one has the content. Slow members do not hold up the
+    /// next stage.
     pub async fn run<T, F>(mut self, ask: impl Fn(Vec<Member>) -> F) -> Answers<T>
     where
         F: Future<Output = Answers<T>>,
@@ -145,7 +146,8 @@ impl Search<'_> {
     /// The next members to ask; `None` if there are no more.
     async fn next(&mut self) -> Option<Vec<Member>> {
         let Self { locator, repository, is_expected, .. } = *self;
-        // A member that has only pulled has nothing of which the replica holders do not know.
+        // For unexpected content, skip members that have only pulled: they have nothing that the replica holders do not
+        // know.
         let least = (!is_expected).then_some(Claim::Engine);
         loop {
             let (mut members, next) = match self.next {
@@ -170,25 +172,25 @@ impl Locator {
         members
     }
 
-    /// A member has content of a repository.
+    /// Records that a member has content of a repository, which makes it the likeliest member.
     pub fn has_content(&self, node: NodeId, repository: &RepositoryName) {
         self.likeliest.insert(repository.clone(), node);
     }
 
-    /// As [`Locator::has_content`], for a member that may have no layers. One that is known already stays.
+    /// As [`Locator::has_content`], for a member that may have no layers. It does not replace a recorded member.
     pub fn has_manifest(&self, node: NodeId, repository: &RepositoryName) {
         self.likeliest.get_or_insert_with(repository, 0, || node);
     }
 
-    /// That of `members` which had content of the repository last. When many members pull an image that only one has,
-    /// asking all of them each time would take longer than the first pieces.
+    /// The one among `members` that was last seen with content of the repository. When many members pull an image that
+    /// only one has, asking all of them each time would take longer than receiving the first pieces.
     pub fn likeliest<'a>(&self, repository: &RepositoryName, members: &'a [Member]) -> Option<&'a Member> {
         let node = self.likeliest.get(repository)?;
         members.iter().find(|member| member.node == node && member.is_reachable())
     }
 
-    /// Begins a search for a digest or tag. It `is_expected` if something refers to it, unlike most that clients ask
-    /// for before they push.
+    /// Begins a search for a digest or tag. `is_expected` means that something refers to the content, which is not so
+    /// for most digests that clients check before they push.
     pub fn search<'a>(&'a self, repository: &'a RepositoryName, is_expected: bool) -> Search<'a> {
         Search { locator: self, repository, is_expected, next: SearchStage::Known, asked: BTreeSet::new() }
     }
@@ -308,8 +310,8 @@ impl Locator {
         members
     }
 
-    /// The holders with at least a claim, or with `None` also readers, and the members of which the directory cannot
-    /// know.
+    /// The holders whose claim is at least `least`, and the members whose content the directory cannot know. With
+    /// `None`, all holders and some readers are included.
     async fn holders_in(
         &self,
         repository: &RepositoryName,
@@ -332,14 +334,14 @@ impl Locator {
         let has_other = claimed.iter().any(|node| !silent.contains(node))
             || self.claim(repository) >= Some(Claim::Replica);
         nodes.retain(|node| !silent.contains(node) || !has_other && claimed.contains(node));
-        // Whether their tags are trusted depends on their descriptions.
+        // Connect to members that offer engine images: their self-descriptions decide whether their tags are trusted.
         let engines =
             found.holders.iter().filter(|(node, claim)| **claim == Claim::Engine && nodes.contains(node));
         join_all(engines.map(|(node, _)| self.peers.discovery.reach(node))).await;
         self.members_of(nodes)
     }
 
-    /// The members with some ids, nearest first, without those that are known to be gone.
+    /// The members with the ids `nodes`, nearest first, without this node and members that are known to be gone.
     fn members_of(&self, mut nodes: BTreeSet<NodeId>) -> Vec<Member> {
         nodes.remove(&self.peers.discovery.id());
         nodes.retain(|node| {
@@ -353,8 +355,8 @@ impl Locator {
         members
     }
 
-    /// The connected members that have not said that all they hold is registered, and those for which `also` is true.
-    /// Members of earlier releases never say it.
+    /// The connected members that have not reported all their claims as registered, and those for which `also` is true.
+    /// Members of earlier releases never report that.
     pub(super) fn unregistered(&self, also: impl Fn(NodeStatus) -> bool) -> Vec<(NodeId, Position)> {
         self.peers.discovery.select(|member| {
             let status = member.connected.then(|| self.peers.statuses.of(member))?;

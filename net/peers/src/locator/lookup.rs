@@ -1,4 +1,5 @@
-//! Runs a [`Lookup`]: sends its requests, and collects the changes of names that the members know.
+//! Runs a [`Lookup`], which finds the members that have a repository: sends its requests, and collects the changes of
+//! tags and manifests (*names*) that those members know.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +35,7 @@ const CONNECTED_USUALLY: Duration = Duration::from_millis(1_500);
 /// How long a lookup waits for a member that it needs, such as a writer. Lists of signatures wait as long.
 pub const LOOKUP_ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// The same for a read, if the member has left so many requests in a row unanswered.
+/// The shorter limit for a read, if the member has left `MISSES_MAX` requests in a row unanswered.
 const WITHHELD_ANSWER_MAX: Duration = Duration::from_secs(1);
 const MISSES_MAX: u32 = 2;
 
@@ -45,18 +46,18 @@ const LOOKUP_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy)]
 pub struct LookupRequest<'a> {
     pub repository: &'a RepositoryName,
-    /// Some names, or all.
+    /// The tags and digests to look up; `None` for all.
     pub names: Option<&'a [Reference]>,
     /// Why the members are asked.
     pub purpose: Purpose,
     /// Whether to ask for a lease.
     pub leasing: Leasing,
-    /// Up to where the changes of each member are merged, so that it only sends later ones.
+    /// The position up to which each member's changes are merged already, so that the member sends only later ones.
     pub merged: Option<&'a Positions>,
 }
 
 impl<'a> LookupRequest<'a> {
-    /// Without a lease, and for all changes.
+    /// A request without a lease and without `merged` positions.
     pub fn new(repository: &'a RepositoryName, names: Option<&'a [Reference]>, purpose: Purpose) -> Self {
         Self { repository, names, purpose, leasing: Leasing::Never, merged: None }
     }
@@ -80,17 +81,17 @@ pub struct Outcome {
     pub found: Findings,
     /// The changes that the members know and this node accepts.
     pub changes: Vec<ReceivedChange>,
-    /// The clocks of those that answered, in milliseconds since 1970.
+    /// The clocks of the members that answered, in milliseconds since 1970.
     pub clocks: Vec<UnixTime>,
-    /// The ledger index of each before its answer.
+    /// The ledger index that each member had before its answer.
     pub positions: Vec<(Member, u64)>,
-    /// Those that have more names than fit into one answer.
+    /// The members that have more names than fit into one answer.
     pub unfinished: Vec<Member>,
     /// The member that last announced a change of the first name.
     pub writer: Option<NodeId>,
-    /// Whether one reported that the holders may be away.
+    /// Whether a member reported that the holders may be away.
     pub holders_away: bool,
-    /// The largest number of storage members that one reaches.
+    /// The largest number of storage members that a responding member reaches.
     pub swarm_size: usize,
     /// Whether the time ran out before the closest members were asked.
     pub is_cut_short: bool,
@@ -103,7 +104,7 @@ enum Event {
 }
 
 impl Locator {
-    /// Asks the members that know of a repository. That also tells them what this node has of it.
+    /// Asks the members that know of a repository. The requests also tell them this node's claim on the repository.
     pub async fn look_up(&self, subject: LookupRequest<'_>) -> Outcome {
         let LookupRequest { repository, names, purpose, .. } = subject;
         let clock = &*self.peers.runtime.clock;
@@ -179,7 +180,7 @@ impl Locator {
         if self.needs_window(subject) {
             self.connect_to_replica_holders(repository, &window).await;
         }
-        // Only readers are told of the next writer, so only their results can be reused.
+        // Only readers are notified of the next writer, so only the results of reads are cached.
         if matches!(purpose, Purpose::Read | Purpose::Locate) {
             self.note_holders(repository, &outcome.found, begun);
         }
@@ -195,7 +196,8 @@ impl Locator {
                 || self.replicas.is_spread(subject.repository))
     }
 
-    /// A member that has the same `checksum` of the closest members does not name them.
+    /// The query parameters of a lookup. A member with the same `checksum` of the closest members omits them from its
+    /// answer.
     fn parameters(&self, subject: LookupRequest<'_>, checksum: Option<u64>) -> String {
         let purpose = match subject.purpose {
             Purpose::Read => "read",
@@ -232,7 +234,7 @@ impl Locator {
         };
         let (listing, away) = self.consult(repository, own, query);
         let counts = purpose == Purpose::Register || self.peers.own_status(None).is_established;
-        // The claim of a change is about the future.
+        // The claim that a change registers is not true yet, so this node's own reply uses its current claim.
         let claim = if purpose == Purpose::Change { self.claim(repository) } else { claim };
         let tag = subject.read_tag();
         let announcement = tag.and_then(|tag| self.announcement(repository, tag));
@@ -240,7 +242,7 @@ impl Locator {
             tag.and_then(|tag| self.peers.registry.stored().view().ok()?.change(repository, tag).ok()?);
         let change = change.map(|change| change.stamp);
         let reply = Reply { counts, claim, listing, away, change, announcement, ..Reply::default() };
-        // Members that were just lost tell the lookup that the entry may be gone.
+        // Include members that were just lost: they tell the lookup that the directory entry may be gone with them.
         let now_ms = self.peers.runtime.clock.unix_ms();
         let noticed_ms = NOTICED_WITHIN.as_millis() as u64;
         let lost = self.peers.discovery.select(|member| {
@@ -321,7 +323,7 @@ impl Locator {
                 .filter(|one| one.time_ms <= now_ms || one.time_ms <= self.peers.newest_plausible().as_ms())
         });
         let Some(entry) = answer.entry.take() else {
-            // An earlier release, or a member that does not share the repository.
+            // No directory entry: the member runs an earlier release, or does not share the repository.
             let listing = Listing { writers: std::mem::take(&mut answer.writers), ..Listing::default() };
             return Reply { listing, change, ..Reply::default() };
         };
@@ -349,13 +351,13 @@ impl Locator {
         let holders =
             holders.into_iter().take(2 * ASKED_MAX).filter_map(|(hint, claim)| Some((meet(hint)?, claim)));
         let mut closer = all(closer);
-        // This node tries to reach lost members by itself.
+        // Drop hints at members that are known to be lost: this node redials them separately.
         closer.retain(|node| {
             avoided.contains(node) || self.peers.discovery.member(node).is_none_or(|one| one.is_reachable())
         });
         let has_accounts = self.peers.sharing.has_accounts();
         let is_believed = (status.is_established || subject.purpose == Purpose::Register) && !member.is_cache;
-        // A member with other rules may have accepted other changes.
+        // Ignore the lease of a member that differs in access control: it may have accepted other changes.
         let lease = if member.accounts == has_accounts { lease_ms } else { None };
         Reply {
             counts: is_believed && (member.accounts || !has_accounts),

@@ -1,4 +1,4 @@
-//! Ranks the members as replica holders of a repository.
+//! Ranks the members to decide which of them keep the replicas of a repository (its replica holders).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,12 @@ const SAMPLE: usize = 64;
 
 /// The orders in which members become replica holders of a repository.
 pub struct Placement {
-    /// The replica holders of all of it; of a spread repository, only of its names and manifests.
+    /// The replica holders of the whole repository. If its blobs are spread over more members, these hold only its tags
+    /// and manifests.
     pub ranking: Ranking,
-    /// The replica holders of each part; empty unless it is spread.
+    /// The replica holders of each part of the blobs; empty unless the repository is spread.
     pub parts: Vec<(Parts, Vec<NodeId>)>,
-    /// Its writer, if it has only one.
+    /// The member that has changed the repository, if there is only one. Without replication, the latest writer.
     pub writer: Option<NodeId>,
 }
 
@@ -30,8 +31,8 @@ pub struct Placement {
 pub type Members = BTreeMap<NodeId, Member>;
 
 impl Locator {
-    /// Members whose replicas are not made again: the storage members that answer, or did until recently. One that has
-    /// gone silent is shown as disconnected.
+    /// The storage members that answer, or did until recently, so that their replicas need no replacement. A member
+    /// that has gone silent is shown as disconnected.
     pub fn present(&self) -> Members {
         let now_ms = self.peers.runtime.clock.unix_ms();
         let silent = self.peers.statuses.silent();
@@ -57,7 +58,7 @@ impl Locator {
             changes.extend(view.change(repository, &Reference::Digest(digest))?);
         }
         let writer = changes.iter().map(|change| change.stamp).max().map(|stamp| stamp.node);
-        // With several writers, each would receive the whole repository in turn.
+        // Prefer no writer if there are several: each would receive the whole repository in turn.
         let writer = writer.filter(|writer| {
             self.peers.sharing.settings.copies == 1
                 || changes.iter().all(|change| change.stamp.node == *writer)
@@ -85,14 +86,14 @@ impl Locator {
         Ok(Placement { ranking: placement::rank(key, writer, candidates), parts, writer })
     }
 
-    /// Connects to those of the members that a lookup has named which may become replica holders of a repository.
+    /// Connects to the members among `named`, from a lookup, that may become replica holders of a repository.
     pub(super) async fn connect_to_replica_holders(&self, repository: &RepositoryName, named: &[NodeId]) {
         let mut members = self.present();
         let new: BTreeSet<NodeId> =
             named.iter().copied().filter(|node| self.peers.discovery.member(node).is_none()).collect();
         for node in &new {
             let mut member = self.peers.member(node);
-            // Whether it may read the repository is checked once it has described itself.
+            // Assume that the member may read the repository. That is checked once it has described itself.
             (member.accounts, member.shares_accounts) = (true, true);
             members.insert(*node, member);
         }

@@ -1,4 +1,5 @@
-//! Up to which command of its ledger another member was asked about a repository, so that it only sends what is new.
+//! Remembers up to which command of another member's ledger this node has merged a repository, so that the member sends
+//! only newer changes.
 
 use std::collections::HashMap;
 
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 /// The maximum number of positions. If there are more, all are forgotten, and members send everything once more.
 const POSITIONS_MAX: usize = 100_000;
 
-/// A position is valid for one session: a member that was restored from a backup uses its numbers again.
+/// A ledger index. It is valid for one session of the member: after a restore from a backup, indexes are used again.
 #[derive(Clone, Copy)]
 struct Position {
     session_ms: u64,
@@ -28,7 +29,7 @@ impl Positions {
         (position.session_ms == member.session_ms).then_some(position.index)
     }
 
-    /// Records that everything up to a position was taken over.
+    /// Records that a member's changes up to `index` are merged.
     pub fn reached(&self, member: &Member, repository: &RepositoryName, index: u64) {
         let mut positions = self.0.lock();
         if positions.len() >= POSITIONS_MAX {

@@ -13,8 +13,8 @@ use dockless_transport::{DIRECTORIES, Member};
 use crate::peers::Peers;
 use crate::wire::key_of;
 
-/// Half of the size up to which those releases ask all members, because another member may know more members than this
-/// one.
+/// The swarm size from which records are announced. Earlier releases ask all members up to twice this size; the margin
+/// is for members that know more members than this node.
 const MEMBERS_MIN: usize = 16;
 
 /// The time limit for a lookup of provider records, and the number of providers that are asked.
@@ -58,7 +58,7 @@ pub async fn announce_provider_records(peers: Arc<Peers>) {
     }
 }
 
-/// Members of those releases that have announced a repository, for when there are too many to ask all.
+/// The members of earlier releases that have announced a repository. Used when there are too many members to ask all.
 pub(crate) async fn find(peers: &Peers, repository: &RepositoryName) -> Vec<NodeId> {
     let mut nodes = Vec::new();
     if has_earlier_releases(peers) {

@@ -1,4 +1,5 @@
-//! The names that this node has brought into its swarm. No earlier deletion in the swarm was about them.
+//! Protects the tags and manifests (*names*) that this node has brought into its swarm when it joined. Earlier
+//! deletions in the swarm were not meant for them, and must not remove them.
 
 use dockless_meta::{NameChange, NewStamp, Restamp, View};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -15,7 +16,8 @@ pub(super) struct Rivals {
 }
 
 impl Peers {
-    /// Before changes are merged, makes the brought names outlast their deletions. Returns the contested tags.
+    /// Before `changes` are merged, stamps brought names later than the swarm's deletions of them. Returns the tags on
+    /// which this node and the swarm disagree.
     pub(super) async fn protect_brought(
         &self,
         repository: &RepositoryName,
@@ -65,8 +67,10 @@ impl Peers {
         })
     }
 
-    /// Whether a deletion was about this node's name after all: it follows that name's change directly, or its author was
-    /// in one swarm with this node when the name was there. The secret of that swarm may have changed since.
+    /// Whether a deletion was meant for this node's name after all.
+    ///
+    /// It was if its stamp directly follows the name's own, or if its author was in one swarm with this node while the
+    /// name existed. The secret of that swarm may have changed since.
     fn has_seen_brought(&self, deletion: &NameChange, own_ms: Option<u64>) -> bool {
         let record = self.join.record();
         own_ms.is_some_and(|own_ms| own_ms + 1 == deletion.stamp.time_ms)

@@ -1,4 +1,4 @@
-//! Signs, requests, verifies and merges changes of names.
+//! Signs, requests, verifies and merges changes of names, which are tags and the digests of manifests.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use super::Peers;
 use crate::client::PeerError;
 use crate::wire::{Change, Changes, LookupAnswer};
 
-/// Names in a page: some 170 kB, which a link of 0.5 Mbit/s carries within the time of a lookup. Earlier releases send
-/// ten times as many.
+/// The number of names in one response: some 170 kB, which a link of 0.5 Mbit/s carries within the time of a lookup.
+/// Earlier releases send ten times as many.
 const PAGE: usize = 500;
 
 /// What a member is asked about a repository.
 #[derive(Clone, Copy, Default)]
 pub struct ChangesQuery<'a> {
-    /// Some names, or all.
+    /// The tags and digests to ask about; `None` for all.
     pub names: Option<&'a [Reference]>,
-    /// Of all names, only what has changed since this position of the member.
+    /// If `names` is `None`, asks only for the changes since this position in the member's ledger.
     pub since: Option<u64>,
     /// Further parameters of the query, each with `&`.
     pub parameters: &'a str,
@@ -30,11 +30,11 @@ pub struct ChangesQuery<'a> {
 /// The answer of one member.
 #[derive(Default)]
 pub struct MemberChanges {
-    /// The changes that it knows and this node accepts.
+    /// The changes that the member knows and this node accepts.
     pub changes: Vec<ReceivedChange>,
-    /// Its clock, if it has the repository.
+    /// The member's clock, if it has the repository.
     pub(crate) clock: Option<u64>,
-    /// Its position before the answer.
+    /// The member's ledger position before the answer.
     pub position: Option<u64>,
     /// See [`Changes`].
     pub next: Option<String>,
@@ -62,7 +62,7 @@ impl Peers {
         Ok(answer)
     }
 
-    /// One page of [`Peers::changes_of`]: the first, or that `after` the `next` of another.
+    /// One page of [`Peers::changes_of`]. `after` is the `next` of the previous page, or `None` for the first page.
     pub async fn page_of_changes(
         &self,
         member: &Member,
@@ -72,7 +72,7 @@ impl Peers {
         limit: Duration,
     ) -> Result<MemberChanges, PeerError> {
         if self.sharing.excludes(member, repository) {
-            // One that has not described itself yet may have the same accounts.
+            // Connect first if the member has not described itself yet: it may have the same accounts.
             let described =
                 if member.protocol > 0 { None } else { Some(self.discovery.reach(&member.node).await) };
             match described {
@@ -114,10 +114,12 @@ impl Peers {
         })
     }
 
-    /// The valid changes of a repository that this node accepts. Its own are among them, because it may have been
-    /// restored from a backup. So are the tags of open nodes that a trusted sender holds, such as those from before it
-    /// had logins, and their pushes of manifests that an open node has deleted. These never replace a change that this
-    /// node trusts.
+    /// The validly signed changes of a repository that this node accepts. These include the node's own changes, because
+    /// it may have been restored from a backup.
+    ///
+    /// From a trusted sender, two kinds of changes by open nodes (nodes without logins) are accepted too: tags, such as
+    /// those from before the sender had logins, and pushes of manifests that an open node has deleted. Neither replaces
+    /// a change that this node trusts.
     pub fn accepted(
         &self,
         sender: &Member,
@@ -147,7 +149,7 @@ impl Peers {
         changes: Vec<Change>,
     ) -> Vec<ReceivedChange> {
         let is_trusted = self.sharing.trusts_names_of(sender);
-        // Each holder answers a lookup with the same changes, which this node usually has.
+        // Skip the signature check for stored changes: each holder answers a lookup with the same ones.
         let view = self.registry.stored().view().ok();
         let is_stored = |change: &NameChange| {
             let stored = view.as_ref().and_then(|view| view.change(repository, &change.name).ok()?);
@@ -184,7 +186,7 @@ impl Peers {
         Ok(is_complete)
     }
 
-    /// Prepares a change for sending. One of this node is signed with the key that the node had then.
+    /// Prepares a change for sending. A change made by this node is signed with the key that the node had at that time.
     pub fn signed(&self, change: NameChange) -> Change {
         let key = self.retired_keys.iter().find(|key| key.id() == change.stamp.node).unwrap_or(&self.key);
         let immutable = self.tags.attest(&change);

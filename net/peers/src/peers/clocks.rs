@@ -1,8 +1,8 @@
 //! The clocks of other members. They decide which timestamps are plausible when the clock of this node is slow.
 //!
-//! Of two changes of a name the later one wins, so a change from the future would block its name until then. A node
-//! therefore accepts stamps only up to a few minutes after the present, and takes no pushes while its own clock is far
-//! off. The present is the median of all clocks if that is later than its own.
+//! Of two changes of a tag or manifest the later one wins, so a change from the future would block all others until
+//! that time. A node therefore accepts timestamps only up to a few minutes after the present, and takes no pushes while
+//! its own clock is far off. The present is the node's own time or the median of all clocks, whichever is later.
 //!
 //! Example: A shows 10:00, B 10:01 and C 11:00. A and B accept stamps up to 10:06. C is nearly an hour ahead of both,
 //! so it refuses pushes.
@@ -17,16 +17,17 @@ use parking_lot::Mutex;
 
 use super::Peers;
 
-/// How far a clock may be ahead of the others. Its changes would override later ones of others for that long.
+/// How far a node's clock may be ahead of the others. For that long, its changes override later ones of other nodes.
 const AHEAD_MAX: Duration = Duration::from_mins(5);
 
-/// How far a clock may be behind the others. Its pushes look that much older to retention rules.
+/// How far a node's clock may be behind the others. Its pushes look that much older to retention rules.
 const BEHIND_MAX: Duration = Duration::from_hours(24);
 
 /// The largest lead that is believed: a century covers a machine that starts in 1970.
 const LEAD_MAX: Duration = Duration::from_hours(36_500 * 24);
 
-/// The beginning of 2020. Machines without a battery start with an earlier time, on which they may well agree.
+/// The beginning of 2020. A clock before this time counts as never set: machines without a battery start with an
+/// earlier time, and may well agree on it.
 const NEVER_SET_BEFORE: UnixTime = UnixTime::from_ms(1_577_836_800_000);
 
 /// For each member, what its clock showed when the monotonic clock of this node was zero. Setting the clock of this node
@@ -68,14 +69,16 @@ impl Peers {
         Some(connected.into_iter().chain(of_absent).fold(own, UnixTime::max) + AHEAD_MAX)
     }
 
-    /// Refuses a change if the clock of this node is far from those of all other members. A lookup reaches only a few,
-    /// which have `answered` with theirs and may be the wrong ones.
+    /// Refuses a change if the clock of this node is far from those of all other members.
+    ///
+    /// `answered` has the clocks of the few members that a lookup has reached. These may be wrong themselves, so the
+    /// clocks of all connected members are compared before a refusal.
     pub fn check_clock(&self, answered: &[UnixTime]) -> Result<(), NamesError> {
         let own = self.runtime.clock.now();
         compare(own, answered).or_else(|_| compare(own, &[answered, &self.other_clocks()].concat()))
     }
 
-    /// Those of the connected members. Forgets the members that are gone or idle.
+    /// The clocks of the connected members. Forgets the members that are gone or idle.
     fn other_clocks(&self) -> Vec<UnixTime> {
         let elapsed = self.runtime.clock.monotonic();
         let mut clocks = Vec::new();
@@ -96,7 +99,7 @@ fn compare(own: UnixTime, others: &[UnixTime]) -> Result<(), NamesError> {
         return Err(NamesError::ClockAhead(ahead.as_secs() / 60));
     }
     let behind = others.iter().map(|other| other.lead_over(own)).min().unwrap_or_default();
-    // Of two nodes that disagree, the one that is ahead refuses already.
+    // With only one other clock, do not refuse: of two nodes that disagree, the one that is ahead refuses already.
     if behind > BEHIND_MAX && others.len() > 1 {
         return Err(NamesError::ClockBehind(behind.as_secs() / 3_600));
     }

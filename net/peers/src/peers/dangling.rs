@@ -1,4 +1,5 @@
-//! Tags whose manifest was deleted by a member that did not know them. They would be listed, and could not be pulled.
+//! Finds and deletes dangling tags: tags whose manifest was deleted by a member that did not know them. They would be
+//! listed, but could not be pulled.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::Peers;
 
-/// The number of manifests that wait to be checked. Further ones are noted again by the hourly refresh.
+/// The maximum number of manifests that wait to be checked. The hourly refresh finds the rest again.
 const NOTED_MAX: usize = 10_000;
 
 /// Deleted manifests that had dangling tags after a merge.
@@ -17,7 +18,7 @@ const NOTED_MAX: usize = 10_000;
 pub struct DanglingTags(Mutex<BTreeSet<(RepositoryName, Digest)>>);
 
 impl DanglingTags {
-    /// Returns and forgets them.
+    /// Returns the queued manifests, and empties the queue.
     pub fn take(&self) -> BTreeSet<(RepositoryName, Digest)> {
         std::mem::take(&mut *self.0.lock())
     }
@@ -65,10 +66,11 @@ impl Peers {
         self.registry.merge_changes(tombstones).await
     }
 
-    /// The changes of the tags whose manifest is deleted, as far as this node knows. An immutable one restores it.
+    /// The changes of the tags whose manifest is deleted, as far as this node knows. Immutable tags are left out,
+    /// because they restore their manifest.
     ///
-    /// A tag that is later than the deletion usually came with a new push of the manifest. But it may only have replaced
-    /// a tag of a fast clock, so it counts if its author can be asked.
+    /// A tag that is later than the deletion usually came with a new push of the manifest. But its stamp may be later
+    /// only because it replaced a tag from a fast clock, so it counts as dangling if its author can be asked.
     pub fn dangling_tags(
         &self,
         view: &View,

@@ -15,7 +15,8 @@ const DEPARTURES_MAX: usize = 1_000;
 /// How long multicast DNS may need to find the first member.
 const FOUND_ON_LAN_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long lost members cast doubt on lists, and on names that nobody knows. After that, both must work again.
+/// How long a lost member makes lists count as incomplete, and unknown tags and digests as uncertain. After that,
+/// requests for both must work again.
 pub const DOUBTED_FOR_MS: u64 = 24 * 3_600_000;
 
 /// Members that fail together are noticed within this time, which is that of a ping and its timeout.
@@ -33,7 +34,7 @@ impl Departures {
         Self { departed: Mutex::new(departed) }
     }
 
-    /// When each has left, by id.
+    /// When each member has left, by id.
     pub fn departed(&self) -> BTreeMap<String, u64> {
         self.departed.lock().clone()
     }
@@ -43,7 +44,7 @@ impl Departures {
         self.departed.lock().contains_key(&node.to_string())
     }
 
-    /// Equal on members that know the same departures.
+    /// A checksum that is equal on members that know the same departures.
     pub fn checksum(&self) -> u64 {
         self.departed.lock().values().fold(0, |sum, left_ms| sum.wrapping_add(*left_ms))
     }
@@ -75,7 +76,7 @@ impl Peers {
             && self.discovery.select(|one| (!one.is_cache).then_some(())).is_empty()
     }
 
-    /// The other storage member, if there are two, which both keep everything.
+    /// The other storage member, if the swarm has exactly two and both keep everything.
     pub fn only_partner(&self) -> Option<Member> {
         if self.is_cache() || self.sharing.settings.copies == 1 || self.join.record().is_filling {
             return None;
@@ -84,7 +85,7 @@ impl Peers {
         if others.len() == 1 { others.pop() } else { None }
     }
 
-    /// The storage members that are away and still cast doubt, and when each was last seen.
+    /// The storage members that have been away for less than `DOUBTED_FOR_MS`, and when each was last seen.
     pub fn lost_members(&self) -> Vec<(NodeId, u64)> {
         let now_ms = self.runtime.clock.unix_ms();
         self.discovery.select(|one| {
@@ -93,12 +94,13 @@ impl Peers {
         })
     }
 
-    /// Members that are lost within this time were lost before their replicas could be replaced.
+    /// Members that are lost within this time of each other count as lost together: their replicas could not be
+    /// replaced in between.
     pub fn lost_together_ms(&self) -> u64 {
         self.sharing.settings.absent_after.max(NOTICED_WITHIN).as_millis() as u64
     }
 
-    /// Whether `swarm.copies` of some members were last seen within that time.
+    /// Whether `swarm.copies` of the `lost` members were last seen within `lost_together_ms` of each other.
     pub(super) fn were_lost_together(&self, lost: impl Iterator<Item = (NodeId, u64)>) -> bool {
         let mut seen_ms: Vec<u64> = lost.map(|(_, seen_ms)| seen_ms).collect();
         seen_ms.sort_unstable();
@@ -128,7 +130,7 @@ impl Peers {
     pub fn forget_departed(&self) {
         let departed = self.departures.departed.lock();
         self.discovery.forget(|member| {
-            // Sessions never go back, so one is in the future after this node's clock was corrected.
+            // Session times never decrease, so after this node's clock was set back, `session_ms` may be in the future.
             let connected_ms = member.session_ms.min(member.seen_ms);
             departed.get(&member.node.to_string()).is_some_and(|left_ms| connected_ms <= *left_ms)
         });

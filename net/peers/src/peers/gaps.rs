@@ -1,4 +1,5 @@
-//! Which lists lack the entries of some members. Those who ask members record it, and the request for the list reads it.
+//! Tracks gaps: lists that may lack the entries of some members. The code that asks the members records a gap, and the
+//! request for the list reads it.
 
 use std::time::Duration;
 

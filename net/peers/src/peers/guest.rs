@@ -1,7 +1,9 @@
-//! A node that is a guest. Guests are connected like members, but do not trust each other.
+//! The guest role: a node that pulls through a swarm without being a member. Guests are connected to each other like
+//! members, but do not trust each other.
 //!
-//! They exchange two requests, neither with the name of a repository: one shows a permit and asks whether the other has
-//! the blob, and one reads it. All other requests between members are neither sent nor answered.
+//! Guests exchange two requests, and neither names a repository. The first shows a permit (a member's proof that the
+//! sender may read a blob) and asks whether the receiver has the blob. The second reads the blob. Guests neither send
+//! nor answer the other requests of members.
 
 mod permits;
 
@@ -24,7 +26,7 @@ use crate::client::{PERMIT_PATH, PeerError, post};
 use crate::ledger;
 use crate::peers::Peers;
 
-/// Stands for the repository where the protocol of members has one.
+/// The placeholder that guests send where the protocol of members has a repository name.
 pub(crate) const NO_REPOSITORY: &str = "guest";
 
 /// How long another guest may take to say whether it has a blob. Then the members are asked.
@@ -42,7 +44,7 @@ const SHOWING_MAX: usize = 4_000;
 /// How often a guest asks again for one blob after it has yielded.
 const YIELDS_MAX: usize = 3;
 
-/// The members, as a guest uses them.
+/// A guest's interface to the members of the swarm.
 #[async_trait]
 pub trait Host: Send + Sync {
     /// Asks a member for a permit, with the credentials of the client that pulls from `repository`.
@@ -60,17 +62,17 @@ pub trait Host: Send + Sync {
 
 /// What a guest has instead of a membership.
 pub struct Guest {
-    /// Its key, which is new after each start.
+    /// The guest's key, which is new after each start.
     pub key: NodeKey,
-    /// The members.
+    /// The connection to the members.
     pub host: Arc<dyn Host>,
-    /// Its own permits, and those of other guests.
+    /// This guest's permits, and those that other guests have shown.
     pub permits: Permits,
     /// When each guest last failed to answer in time.
     silent: Lru<NodeId, Duration>,
     /// The latest requests with a permit. The channel closes when the request has ended.
     showing: Lru<(NodeId, Digest), watch::Receiver<()>>,
-    /// The guest to which this one has last left the download of a blob.
+    /// For each blob, the guest to which this one has last left the download.
     yielded: Lru<Digest, NodeId>,
 }
 
@@ -86,12 +88,12 @@ pub struct PermitRequest {
 pub struct PermitResponse {
     /// Whether the guest has the blob, or is receiving it.
     pub has: bool,
-    /// Its own permit for the blob, without which it gets no pieces in return.
+    /// The responding guest's permit for the blob, without which it gets no pieces in return.
     pub permit: Option<String>,
 }
 
 impl Guest {
-    /// The guest with `key`, which believes the permits of `issuer`.
+    /// Creates a guest with `key` that trusts the permits of `issuer`.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, key: NodeKey, issuer: NodeId, host: Arc<dyn Host>) -> Self {
         let silent = Lru::new(SILENT_MAX);
@@ -105,8 +107,8 @@ impl Guest {
         if self.host.is_token_replaced() { None } else { self.permits.accept(node, permit) }
     }
 
-    /// Finds a guest that has a blob and that `is_wanted`, and returns it with the size in the manifest. The guests of
-    /// this zone learn the permit of this node on the way, so that they accept its exchanges of pieces.
+    /// Finds a guest that has a blob and passes `is_wanted`, and returns it with the blob's size from the manifest. The
+    /// requests also show this node's permit to the guests of its zone, so that they exchange pieces with it.
     pub async fn find_holder(
         self: &Arc<Self>,
         peers: &Arc<Peers>,
@@ -115,7 +117,7 @@ impl Guest {
         is_wanted: impl Fn(&NodeId) -> bool,
     ) -> Option<(Member, u64)> {
         let (_, size) = ledger::stated(&peers.registry, repository, digest)?;
-        // A small blob is not worth the requests. One that another repository has here needs no download.
+        // A small blob is not worth the requests, and a blob that another repository has here needs no download.
         if size < crate::wire::EXCHANGED_BYTES_MIN || peers.repository_with(digest).is_some() {
             return None;
         }
@@ -141,7 +143,8 @@ impl Guest {
                     return Some((holder, size));
                 }
             }
-            // That guest may have said no before its own client asked, and then both would fetch the blob.
+            // Ask the guest to which this one has yielded again. It may have said no before its own client asked, and
+            // then both guests would fetch the blob.
             let fetcher = self.yielded.get(digest)?;
             self.yielded.remove(digest);
             asking.push(ask(others.iter().find(|other| other.node == fetcher)?.clone()));
@@ -149,8 +152,10 @@ impl Guest {
         None
     }
 
-    /// Whether this guest leaves the download of a blob to `asker`, and will ask it for the blob. It does so for a lower id
-    /// while it awaits answers itself, so that guests do not wait for each other in a circle.
+    /// Whether this guest leaves the download of a blob to `asker`, and will ask `asker` for the blob.
+    ///
+    /// A guest yields while it awaits answers itself, and only to a lower id, so that guests do not wait for each other
+    /// in a circle.
     pub fn yields_to(&self, asker: &NodeId, digest: &Digest) -> bool {
         let is_asking = self.showing.any(|(_, shown), ended| shown == digest && ended.has_changed().is_ok());
         let yields = is_asking && *asker < self.key.id();
@@ -160,15 +165,16 @@ impl Guest {
         yields
     }
 
-    /// Waits for a running request that shows `node` the permit for a blob. Until then, it would refuse an exchange.
+    /// Waits for a running request that shows `node` the permit for a blob. Until then, `node` would refuse an
+    /// exchange.
     pub async fn until_permit_is_shown(&self, node: &NodeId, digest: &Digest) {
         if let Some(mut ended) = self.showing.get(&(*node, digest.clone())) {
-            // Nothing is ever sent.
+            // Nothing is ever sent on the channel, so this returns when the request ends and drops the sender.
             let _ = ended.changed().await;
         }
     }
 
-    /// Returns `other` if it has the blob of the permit.
+    /// Shows a permit to the guest `other`, and returns that guest if it has the blob.
     async fn show_permit(
         self: Arc<Self>,
         peers: Arc<Peers>,

@@ -1,4 +1,4 @@
-//! A disk that takes no writes may still be read, so a member tries that before it offers a blob.
+//! Tests a read before a member with a hung disk offers a blob: a disk that takes no writes may still be readable.
 
 use std::time::Duration;
 

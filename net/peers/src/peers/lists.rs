@@ -1,4 +1,4 @@
-//! Lists of repositories and tags, of other members and of the engines of this node.
+//! Reads and merges the lists of repositories and tags of other members, and of this node's container engines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,7 +28,7 @@ const LOST_MAX: usize = 64;
 /// The merged lists of some members.
 #[derive(Default)]
 struct Merged {
-    /// Its `next` is the first place at which the list of a member was left off.
+    /// The merged entries. `next` is the earliest point at which the list of some member was cut off.
     page: Page<String>,
     answered: usize,
     failed: Vec<Member>,
@@ -80,14 +80,17 @@ impl Peers {
             || member.map_or(self.departures.has_left(node), |one| !one.is_reachable())
     }
 
-    /// The gap that is known without a request. The registry sends none while no member is reachable.
+    /// The gap in the catalog that is known without a request. The registry sends no request while no member is
+    /// reachable.
     pub(super) fn known_gap_in_catalog(&self) -> Option<Gap> {
         let answered = self.discovery.select(|one| one.is_reachable().then_some(())).len();
         self.gap_in_catalog(&Merged { answered, ..Merged::default() }, BTreeMap::new())
     }
 
-    /// No directory lists the repositories, so any `swarm.copies` storage members that went together may have had all
-    /// replicas of one. `lost` has those that other members miss, and when they were last seen.
+    /// Why the catalog may be incomplete, if it may.
+    ///
+    /// No directory lists all repositories, so any `swarm.copies` storage members that were lost together may have had
+    /// all replicas of a repository. `lost` has the members that others report as lost, and when each was last seen.
     fn gap_in_catalog(&self, merged: &Merged, mut lost: BTreeMap<NodeId, u64>) -> Option<Gap> {
         let own = self.discovery.id();
         let now_ms = self.runtime.clock.unix_ms();
@@ -179,8 +182,8 @@ impl Peers {
         merged.page.items.dedup();
     }
 
-    /// The shared repositories of engines and of the registry beside this node. While one of them does not respond, those
-    /// of `before` stay, because it may still have them.
+    /// The shared repositories of engines and of the registry beside this node. If one of these sources does not
+    /// respond, the repositories in `before` are kept, because the source may still have them.
     pub(crate) async fn engine_repositories(
         &self,
         before: BTreeSet<RepositoryName>,
@@ -197,7 +200,7 @@ impl Peers {
     }
 }
 
-/// Any text of a client as the value of a parameter. Names stay as they are.
+/// Percent-encodes a client's text as the value of a query parameter. Valid names stay as they are.
 fn escaped(text: &str) -> String {
     let byte = |byte: u8| {
         let is_plain = byte.is_ascii_alphanumeric() || b"._-/".contains(&byte);

@@ -1,6 +1,6 @@
-//! Tells members that are busy from those that have vanished or are frozen, long before their connections time out.
+//! Distinguishes busy members from vanished or frozen ones, long before their connections time out.
 //!
-//! A member for which this node waits, and from which nothing arrives, is probed with a request that costs it nothing.
+//! If this node waits for a member and nothing arrives, it sends a probe: a request that costs the member nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,26 +18,27 @@ use crate::compat;
 /// A member whose probe is unanswered for this long is silent, and others are preferred to it.
 pub const SILENT_AFTER: Duration = Duration::from_secs(2);
 
-/// After this long, a request does not wait for it even if there is no other source. Overloaded machines answer sooner.
+/// After this much silence, a request stops waiting for the member even if there is no other source. Overloaded
+/// machines answer sooner.
 pub const GONE_AFTER: Duration = Duration::from_secs(10);
 
 /// A member is not probed within this time after anything arrived from it.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 
-/// After this long, it is known to be down. A line that is full of other traffic delays packets by seconds.
+/// After this much silence, a member counts as down. A saturated link delays packets by seconds.
 pub const DOWN_AFTER: Duration = Duration::from_secs(20);
 
-/// The time limit of a probe that needs a new connection. Within the existing one, a second probe would only queue up
-/// behind the first, so that waits for [`DOWN_AFTER`].
+/// The time limit of a probe that needs a new connection. A probe over the existing connection waits for [`DOWN_AFTER`]
+/// instead, because a second probe would only queue up behind the first.
 pub(super) const PROBE_MAX: Duration = Duration::from_secs(5);
 
-/// Members of all releases answer it with 404.
+/// The path of a probe. Members of all releases answer it with 404.
 pub(super) const PROBE_PATH: &str = "/peer/v1/probe";
 
-/// How often a waiting request looks at its member.
+/// How often a waiting request checks whether its member is silent.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// A request to a silent member still gets this part of its patience, because the member may be back.
+/// A request to a silent member still waits for its `patience` divided by this number, because the member may be back.
 const GRACE_PART: u32 = 20;
 
 /// How long unanswered probes and requests count: longer than the pauses between the retries of clients.
@@ -58,11 +59,11 @@ pub enum Asked {
 /// What this node has lately heard of each member.
 pub struct Liveness(Lru<NodeId, Arc<Mutex<Contact>>>);
 
-/// Times are those of the runtime's monotonic clock.
+/// The recent contact with one member. Times are those of the runtime's monotonic clock.
 #[derive(Default)]
 struct Contact {
     heard_at: Option<Duration>,
-    /// When the first probe since then began.
+    /// When the first probe after `heard_at` began.
     probed_since: Option<Duration>,
     /// When the last probe ended; `None` while it runs.
     probed_until: Option<Duration>,
@@ -142,7 +143,7 @@ impl Peers {
         self.liveness.0.get_or_insert_with(node, 0, Arc::default)
     }
 
-    /// Something has arrived from a member.
+    /// Records that something has arrived from a member.
     pub fn heard(&self, node: &NodeId) {
         self.contact(node).lock().heard(self.runtime.clock.monotonic());
     }
@@ -158,7 +159,7 @@ impl Peers {
         self.contact(node).lock().silence(self.runtime.clock.monotonic())
     }
 
-    /// The latest requests in a row that a member has left unanswered, although it may answer probes.
+    /// The number of consecutive recent requests that a member has left unanswered, although it may answer probes.
     pub(crate) fn misses(&self, node: &NodeId, asked: Asked) -> u32 {
         self.contact(node).lock().misses(asked, self.runtime.clock.monotonic())
     }
@@ -181,7 +182,7 @@ impl Peers {
         is_down
     }
 
-    /// Finds out whether a member is there, unless it was just heard.
+    /// Probes a member in the background, unless it was just heard or a probe is running.
     pub fn probe(&self, node: &NodeId) {
         let contact = self.contact(node);
         let clock = self.runtime.clock.clone();
@@ -199,14 +200,15 @@ impl Peers {
             };
             let mut contact = contact.lock();
             if is_response(&answer) && contact.silence(clock.monotonic()) >= SILENT_AFTER {
-                // Its silence explains the requests that it has missed.
+                // The member was silent as a whole, which explains its missed requests, so forget them.
                 contact.misses = Default::default();
             }
             contact.end_probe(clock.monotonic(), is_response(&answer));
         });
     }
 
-    /// Waits for a request to a member, until the member has been silent for `patience`. Earlier requests count.
+    /// Waits for the response to a request, until the member has been silent for `patience`. Silence during earlier
+    /// requests counts too.
     pub async fn unless_silent<T>(
         &self,
         node: &NodeId,

@@ -1,4 +1,4 @@
-//! Which members speak for the upstream registry of a repository.
+//! Decides which members are trusted as mirrors of a repository's upstream registry, and which may resolve its tags.
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
@@ -22,8 +22,8 @@ impl Peers {
             .collect()
     }
 
-    /// Whether a member may resolve tags of a repository. For a mirrored one it must be a mirror too: at any other
-    /// member the tag may have been pushed.
+    /// Whether a member may resolve tags of a repository. For a mirrored repository, the member must be a mirror too:
+    /// on any other member, the tag may have been pushed.
     pub fn may_resolve(&self, member: &Member, repository: &RepositoryName) -> bool {
         self.sharing.trusts_names_of(member)
             && !self.sharing.excludes(member, repository)
@@ -31,7 +31,8 @@ impl Peers {
     }
 
     fn is_mirror(&self, member: &Member, repository: &RepositoryName) -> bool {
-        // Agents take no pushes, and do not announce the registries that `*` adds.
+        // Among agents, every member counts as a mirror: agents take no pushes, and do not announce the registries that
+        // `*` adds.
         if self.sharing.settings.is_agent && self.guest.is_none() && self.registry.is_mirrored(repository) {
             return true;
         }

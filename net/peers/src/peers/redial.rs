@@ -23,14 +23,14 @@ const ROUND_TRIPS: u32 = 6;
 const GRACE_MIN: Duration = Duration::from_millis(50);
 const GRACE_MAX: Duration = Duration::from_secs(1);
 
-/// The same if this process has never been connected to the member.
+/// The wait if this process has never been connected to the member.
 const GRACE_UNMEASURED: Duration = Duration::from_millis(250);
 
 /// How long a request waits for the connection to a member that has answered. An earlier attempt may have to time out.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(12);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// More than a node knows.
+/// The number of members that are remembered: more than a node knows.
 const REMEMBERED_MAX: usize = 2_048;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,9 +43,9 @@ enum Stage {
 
 /// The dials of lost members.
 pub struct Redials {
-    /// The latest one of each member, and when it began.
+    /// The latest dial of each member, and when it began.
     latest: Lru<NodeId, (Duration, watch::Receiver<Stage>)>,
-    /// When one last got no answer, in milliseconds since 1970.
+    /// When a dial of each member last got no answer, in milliseconds since 1970.
     failed_ms: Lru<NodeId, u64>,
 }
 
@@ -66,7 +66,7 @@ impl Peers {
             None => GRACE_UNMEASURED,
         };
         let left = (began + grace).saturating_sub(clock.monotonic());
-        // The stage below tells how it went.
+        // The result is ignored: the stage is checked below.
         let _ =
             timeout(clock, left, async { stage.wait_for(|now| *now != Stage::Probing).await.is_ok() }).await;
         if *stage.borrow() == Stage::Connecting {
@@ -75,7 +75,8 @@ impl Peers {
         }
     }
 
-    /// Whether a member has been tried in vain since it was last seen. A node that has just started has tried nobody.
+    /// Whether a member is confirmed to be gone: it is silent, or a dial has failed since it was last seen. Dials the
+    /// member if necessary, since a node that has just started has dialled nobody.
     pub async fn confirm_gone(self: &Arc<Self>, member: &Member) -> bool {
         if member.is_reachable() {
             return self.silence(&member.node) >= GONE_AFTER;

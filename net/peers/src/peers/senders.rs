@@ -1,4 +1,4 @@
-//! The members from which this node has lately received content, for the picture of the swarm.
+//! Counts the bytes that this node has lately received from each member, for the diagram of the swarm.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,9 @@
-//! Corrects the stamps that a wrong clock has put into the future. Other members would refuse them until then.
+//! Corrects the stamps (timestamps of changes) that a wrong clock has put into the future. Other members would refuse
+//! these changes until that time.
 //!
-//! Of two versions of a name, the one with the later stamp wins, and a correction must not change that. Each member
-//! corrects its own copies, and may stop at any moment, because the clocks change again. So the older version moves
-//! first, and the newer one then moves to just after it.
+//! Of two versions of a tag or manifest, the one with the later stamp wins, and a correction must keep that order. Each
+//! member corrects its own copies, and may stop at any moment because the clocks change again. So the older version
+//! moves first, and the newer one then moves to just after it.
 //!
 //! Example: at 10:00, member A has a tag's first push with the stamp 11:00, and B its second with 11:01. B waits. A
 //! moves its stamp to 10:00:00, and B then its own to 10:00:02. Had B begun, the first push would win until A followed.
@@ -25,16 +26,17 @@ use super::changes::ChangesQuery;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// The checks for which a correction waits for another member. One of release 0.3.0 waits for the newer version instead.
+/// The maximum number of checks during which a correction waits for another member. A member of release 0.3.0 waits for
+/// the newer version instead, so both could wait for each other.
 const WAITS_MAX: u32 = 10;
 
-/// The names in one request, whose query then stays below 3 kB, and the time for its answer.
+/// The number of names in one request, which keeps its query below 3 kB, and the timeout for the response.
 const NAMES_AT_ONCE: usize = 16;
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// What this node knows about the stamps in its ledger.
 pub struct Stamps {
-    /// No stamp is later.
+    /// An upper bound for the times of all stamps in the ledger.
     latest_ms: AtomicU64,
     /// The repositories with replaced stamps, for which the ledger has no events.
     restamped: Mutex<BTreeSet<RepositoryName>>,
@@ -47,7 +49,7 @@ impl Default for Stamps {
 }
 
 impl Stamps {
-    /// The ledger has got a stamp with this time.
+    /// Records that the ledger has got a stamp with this time.
     pub fn note(&self, time_ms: u64) {
         self.latest_ms.fetch_max(time_ms, Ordering::SeqCst);
     }
@@ -66,7 +68,7 @@ impl Peers {
         result
     }
 
-    /// Runs until the node leaves the swarm.
+    /// Regularly corrects stamps that are in the future, until the node leaves the swarm.
     pub async fn keep_correcting_stamps(self: Arc<Self>) {
         let mut waits = 0;
         loop {
@@ -89,7 +91,7 @@ impl Peers {
         }
     }
 
-    /// Moves the stamps after a time to the present, in their order. Returns how many it has moved.
+    /// Moves the stamps after `limit_ms` to the present, keeping their order. Returns how many were moved.
     async fn correct_stamps(self: Arc<Self>, limit_ms: u64, may_wait: bool) -> Result<usize, Error> {
         let view = self.registry.stored().view()?;
         let peers = self.clone();
@@ -103,7 +105,8 @@ impl Peers {
         let mut elsewhere = self.known_elsewhere(&changes).await;
         let present_ms = self.runtime.clock.unix_ms();
         if present_ms > limit_ms {
-            // The clock was set meanwhile, and an old version would get a later stamp than its successor.
+            // The clock was set forward meanwhile. Retry later: an old version would now get a later stamp than its
+            // successor.
             self.stamps.note(u64::MAX);
             return Ok(0);
         }
@@ -119,12 +122,13 @@ impl Peers {
         tracing::warn!(count, "changes were made while a clock was ahead; they count as made now");
         let times = Vec::from_iter(BTreeSet::from_iter(changes.iter().map(|change| change.stamp.time_ms)));
         elsewhere.retain(|_, known| known.stamp.time_ms <= limit_ms);
-        // A stamp of a clock that is only minutes ahead stays, and would win against the change that has replaced it.
+        // New stamps must follow those of other members: a stamp that is only minutes ahead is not corrected, and would
+        // win against the change that has replaced it.
         let superseded_ms = elsewhere.values().map(|known| known.stamp.time_ms).max().unwrap_or(0);
         let now_ms = present_ms.max(superseded_ms + 1);
         let names = changes.into_iter().map(|NameChange { repository, name, target, stamp, .. }| {
             let to_ms = match elsewhere.get(&(stamp.node, repository.clone(), name.clone())) {
-                // Its author has replaced it, so this node has an outdated copy.
+                // The author has replaced this change, so date the outdated copy just before its successor.
                 Some(successor) if successor.target != target => successor.stamp.time_ms.saturating_sub(1),
                 _ => now_ms + times.partition_point(|time_ms| *time_ms < stamp.time_ms) as u64,
             };

@@ -21,7 +21,7 @@ const REMEMBERED_MAX: usize = 2_048;
 
 /// The status of other members and of this node.
 pub struct NodeStatuses {
-    /// Each with the session in which it was given, unless it is in doubt.
+    /// The status of each member, with the session in which it was reported; `None` if the status is in doubt.
     others: Lru<NodeId, (Option<u64>, NodeStatus)>,
     /// Connected members that have let a request time out, and have not been heard since.
     silent: Mutex<BTreeSet<NodeId>>,
@@ -50,7 +50,7 @@ impl NodeStatuses {
         self.given(member).unwrap_or_default()
     }
 
-    /// The same; `None` until it has answered.
+    /// Like `of`, but `None` until the member has answered.
     pub fn given(&self, member: &Member) -> Option<NodeStatus> {
         let given =
             self.others.get(&member.node).filter(|(session_ms, _)| *session_ms == Some(member.session_ms));
@@ -62,7 +62,7 @@ impl NodeStatuses {
         self.others.insert(member.node, (Some(member.session_ms), status));
     }
 
-    /// A member was late, so it gets the next heartbeat.
+    /// Marks the status of a member that was late as in doubt, so that the member gets the next heartbeat.
     pub(crate) fn doubt(&self, node: &NodeId) {
         if let Some((_, status)) = self.others.get(node) {
             self.others.insert(*node, (None, status));
@@ -74,12 +74,12 @@ impl NodeStatuses {
         self.others.get(node).is_some_and(|(_, status)| status.has_engines)
     }
 
-    /// A connected member has let a request time out.
+    /// Records that a connected member has let a request time out.
     pub fn note_silence(&self, node: NodeId) {
         self.silent.lock().insert(node);
     }
 
-    /// A member has sent something.
+    /// Records that a member has sent something, which ends its silence.
     pub fn note_heard(&self, node: &NodeId) {
         self.silent.lock().remove(node);
     }
@@ -89,7 +89,7 @@ impl NodeStatuses {
         self.silent.lock().clone()
     }
 
-    /// A round of registrations that began at a time is complete.
+    /// Records that the round of claim registrations that began at `begun_ms` is complete.
     pub(crate) fn note_registered(&self, begun_ms: u64) {
         self.own.lock().registered_ms = Some(begun_ms);
     }
@@ -104,7 +104,7 @@ impl Peers {
     /// Updates the status of this node.
     pub(crate) fn update_status(&self) {
         let has_others = !self.discovery.select(|member| member.is_reachable().then_some(())).is_empty();
-        // What is left above the reserve is for the repositories that it keeps already.
+        // A crowded node keeps the space that is left above the reserve for the repositories that it has already.
         let is_crowded = self.runtime.budget.is_short();
         let mut own = self.statuses.own.lock();
         if has_others {
@@ -119,7 +119,8 @@ impl Peers {
     pub fn own_status(&self, asker: Option<&Member>) -> NodeStatus {
         let own = self.statuses.own.lock();
         let has_joined = own.joined_at.is_some_and(|at| at + JOINED_WITHIN <= self.runtime.clock.monotonic());
-        // The directories on the side of a member that was cut off know nothing of what happened here meanwhile.
+        // For a member that has returned, only registrations after its return count: the directories on its side of a
+        // partition know nothing of what happened here meanwhile.
         let returned = asker.filter(|asker| asker.session_ms > asker.met_ms + 1_000);
         let returned_ms = returned.map_or(0, |asker| asker.session_ms);
         NodeStatus {

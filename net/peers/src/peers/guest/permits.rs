@@ -1,4 +1,5 @@
-//! The permits of this guest, and those that other guests have shown. Only they decide who gets a blob.
+//! The permits of this guest, and those that other guests have shown. A permit is a member's signed statement that a
+//! guest may read a blob. Permits alone decide which guest gets a blob.
 
 use std::sync::Arc;
 
@@ -10,14 +11,14 @@ use dockless_transport::Permit;
 /// The number of remembered permits of this guest: the layers of the pulls of some minutes.
 const OWN_MAX: usize = 2_000;
 
-/// The same for those of other guests, about 150 bytes each.
+/// The number of remembered permits of other guests, about 150 bytes each.
 const SHOWN_MAX: usize = 20_000;
 
 pub struct Permits {
     clock: Arc<dyn Clock>,
     node: NodeId,
     issuer: NodeId,
-    /// Each with the repository from which a client pulls the blob.
+    /// This guest's permits, each with the repository from which a client pulls the blob.
     own: Lru<Digest, (RepositoryName, Permit)>,
     /// Until when a guest may receive a blob, in milliseconds since 1970.
     shown: Lru<(NodeId, Digest), u64>,
