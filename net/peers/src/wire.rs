@@ -72,8 +72,8 @@ pub struct LookupAnswer {
     pub(crate) away: Vec<String>,
     /// The member that last announced a change of the first name.
     pub announced_by: Option<String>,
-    /// The member that last announced a change of the tag to the responding member, and when, in milliseconds since
-    /// 1970. Earlier releases send none.
+    /// The member that last announced a change of the tag to the responding member, and when, in milliseconds
+    /// since 1970. Earlier releases send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub announcement: Option<(Hint, u64)>,
     pub(crate) is_hot: bool,
