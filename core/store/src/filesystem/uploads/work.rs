@@ -168,7 +168,6 @@ impl Work {
             return Ok(data.clone());
         }
         let path = context.layout.data(standing.id());
-        // Trying to create it first would save a call in most cases, but would truncate an existing file.
         let data = match context.disk().open(&path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == ErrorKind::NotFound && self.offset() == 0 => {
                 context.disk().open(&path, OpenMode::CreateNewPrivate)?
