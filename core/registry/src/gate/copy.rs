@@ -14,6 +14,15 @@ use super::Gate;
 /// The maximum depth of nested indexes.
 const DEPTH_MAX: usize = 3;
 
+/// What becomes of the image that is copied.
+#[derive(Clone, Copy)]
+pub(super) enum Original {
+    /// The copy must fit the quotas of its repository.
+    Stays,
+    /// A rename has checked the quotas for the whole repository. One that covers both names would count it twice here.
+    IsDeleted,
+}
+
 impl<'a> Gate<'a> {
     /// Adds a manifest of `from` to `repository`, with everything that it references and its signatures. What only
     /// sources have is fetched first.
@@ -26,10 +35,21 @@ impl<'a> Gate<'a> {
         repository: &'a RepositoryName,
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<(), Error>> {
+        self.copy_image(from, repository, digest, Original::Stays)
+    }
+
+    /// As [`Gate::copy_manifest`], also for a rename.
+    pub(super) fn copy_image(
+        self,
+        from: &'a RequestContext,
+        repository: &'a RepositoryName,
+        digest: &'a Digest,
+        original: Original,
+    ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.registry.local.writable()?;
             self.require(repository, Action::Push)?;
-            let copy = ImageCopy { source: self.for_source(), from, repository };
+            let copy = ImageCopy { source: self.for_source(), from, repository, original };
             copy.source.require(&from.repository, Action::Pull)?;
             copy.check_all(digest).await?;
             self.registry.views.reader.fetch_parts(from, digest).await?;
@@ -44,6 +64,7 @@ struct ImageCopy<'a> {
     source: Gate<'a>,
     from: &'a RequestContext,
     repository: &'a RepositoryName,
+    original: Original,
 }
 
 impl ImageCopy<'_> {
@@ -125,8 +146,15 @@ impl ImageCopy<'_> {
         self.source.admit_blob(self.from, &digest).await?;
         let from = self.from.repository.clone();
         let repository = self.repository.clone();
-        match self.source.registry.local.submit(Command::MountBlob { from, repository, digest }).await? {
-            Ok(_) => Ok(()),
+        let mounted = match self.original {
+            Original::Stays => self.source.mount_within_quota(&from, &repository, &digest).await?,
+            Original::IsDeleted => {
+                let mount = Command::MountBlob { from, repository, digest };
+                self.source.registry.local.submit(mount).await?.map(drop)
+            }
+        };
+        match mounted {
+            Ok(()) => Ok(()),
             Err(Rejection::SourceUnknown) => Err(Error::BlobUnknown),
             Err(rejection) => Err(rejection.into()),
         }

@@ -89,17 +89,30 @@ impl<'a> Gate<'a> {
             return Ok(false);
         }
         let Some(from) = source else { return Ok(true) };
-        let size = self.registry.local.view()?.blob(&from, digest)?.unwrap_or(0);
-        self.registry.upkeep.quotas.check(repository, size, 0).await?;
-        let command = Command::MountBlob { from, repository: repository.clone(), digest: digest.clone() };
-        match self.registry.local.submit(command).await? {
-            Ok(_) => {
-                self.registry.upkeep.quotas.added(repository, size);
-                Ok(true)
-            }
+        match self.mount_within_quota(&from, repository, digest).await? {
+            Ok(()) => Ok(true),
             Err(Rejection::SourceUnknown | Rejection::BlobUnknown) => Ok(false),
             Err(rejection) => Err(rejection.into()),
         }
+    }
+
+    /// Links a blob of `from` into `repository`, whose quotas count it like an upload.
+    pub(super) async fn mount_within_quota(
+        self,
+        from: &RepositoryName,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Result<(), Rejection>, Error> {
+        let quotas = &self.registry.upkeep.quotas;
+        let size = self.registry.local.view()?.blob(from, digest)?.unwrap_or(0);
+        quotas.check(repository, size, 0).await?;
+        let command =
+            Command::MountBlob { from: from.clone(), repository: repository.clone(), digest: digest.clone() };
+        let mounted = self.registry.local.submit(command).await?;
+        if mounted.is_ok() {
+            quotas.added(repository, size);
+        }
+        Ok(mounted.map(drop))
     }
 
     /// Fetches a blob that only other members of a swarm have, from a repository that the caller may copy it from.
@@ -184,9 +197,7 @@ impl<'a> Gate<'a> {
                 if self.registry.local.view()?.blob(&upstream.repository, &digest)?.is_none() {
                     self.registry.fetcher.copy(&upstream, &digest).await?;
                 }
-                let from = upstream.repository.clone();
-                let repository = context.repository.clone();
-                self.registry.local.submit(Command::MountBlob { from, repository, digest }).await??;
+                self.mount_within_quota(&upstream.repository, &context.repository, &digest).await??;
             }
             Ok(())
         })

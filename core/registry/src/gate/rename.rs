@@ -14,6 +14,7 @@ use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
 use super::Gate;
+use super::copy::Original;
 use crate::dated_tags::DatedTags;
 use crate::registry::Registry;
 
@@ -126,14 +127,14 @@ impl<'a> Gate<'a> {
         }
         drop(view);
         for image in &images {
-            self.copy_manifest(from, &to.repository, image).await?;
+            self.copy_image(from, &to.repository, image, Original::IsDeleted).await?;
         }
         let mut oldest_first = Vec::from_iter(tags);
         oldest_first.sort_by_key(|(_, (_, pushed_ms))| *pushed_ms);
         let mut new_tags = DatedTags::new(&registry.pusher, to);
         for (tag, (image, pushed_ms)) in oldest_first {
             if local.view()?.manifest_head(&to.repository, image)?.is_none() {
-                self.copy_manifest(from, &to.repository, image).await?;
+                self.copy_image(from, &to.repository, image, Original::IsDeleted).await?;
             }
             let record = local.view()?.manifest_record(&to.repository, image)?;
             let ManifestRecord { digest, media_type, bytes, .. } = record.ok_or(Error::ManifestUnknown)?;

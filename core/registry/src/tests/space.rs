@@ -8,7 +8,7 @@ use dockless_runtime::simulation::Simulation;
 use dockless_runtime::{Disk as _, OpenMode};
 use serde_json::json;
 
-use super::fixture::{DATA, Machine, blob_file, image, image_of, name, on_both, tag};
+use super::fixture::{DATA, Machine, blob_file, context, image, image_of, name, on_both, tag};
 use crate::access::Pattern;
 use crate::{Caller, Settings};
 
@@ -50,6 +50,20 @@ fn concurrent_uploads_cannot_exceed_a_quota_together() {
         machine.finish(&caller, "a", &again.id, &Digest::sha256(&[4; 1_000])).unwrap();
         is_refused(machine.put("a", "v1", &image_of("x")));
     }
+}
+
+#[test]
+fn an_image_of_another_repository_must_fit_the_quota_unless_it_is_renamed() {
+    let machine = Machine::memory(limited("team/**", 8_000, false));
+    machine.push_blob("team/a", b"{}");
+    let layer = machine.push_blob("team/a", &[1; 5_000]);
+    let manifest = image(&[&[1; 5_000]], json!({}));
+    let digest = machine.put("team/a", "v1", &manifest).unwrap().digest;
+    let gate = machine.registry.owner_gate();
+    is_refused(machine.run(gate.copy_manifest(&context("team/a"), &name("team/b"), &digest)));
+    assert!(machine.blob("team/b", &layer).is_err());
+    machine.run(machine.registry.owner_gate().rename(&context("team/a"), &context("team/c"))).unwrap();
+    assert!(machine.blob("team/c", &layer).is_ok());
 }
 
 #[test]
