@@ -39,6 +39,10 @@ const CACHES: usize = 8;
 /// How long the nodes get to know each other before the push.
 const SETTLE: Duration = Duration::from_secs(5);
 
+/// More members than this do not all connect to each other, and their joins keep two cores busy for long.
+const FULL_MESH_MAX: usize = 49;
+const LARGE_SETTLE: Duration = Duration::from_secs(60);
+
 /// Guests and agents need a ping at rest to know that they are in one LAN.
 const CACHES_SETTLE: Duration = Duration::from_secs(17);
 
@@ -395,7 +399,11 @@ impl Rollout {
         let fleet = Fleet::start(root, &plan.scratch.join("rollout"), hosts.count(), pullers, &at_once)?;
         let nodes = &fleet.nodes;
         let cpu = || nodes.iter().map(|node| measure::cpu_seconds(node.0.id())).sum::<Result<f64, _>>();
-        std::thread::sleep(if pullers == Pullers::Members { SETTLE } else { CACHES_SETTLE });
+        std::thread::sleep(match pullers {
+            Pullers::Members if hosts.count() > FULL_MESH_MAX => LARGE_SETTLE,
+            Pullers::Members => SETTLE,
+            Pullers::Guests | Pullers::Agents => CACHES_SETTLE,
+        });
         let sent_before = Hosts::traffic(0)?.1;
         image.push()?;
         let (begun, cpu_before) = (Instant::now(), cpu()?);
