@@ -226,9 +226,14 @@ impl Registries for AgentRegistries {
     }
 
     async fn serves(&self, copy: &RepositoryName, path: &str, asker: Asker<'_>) -> Result<bool, SourceError> {
-        let Some(upstream) = self.upstreams.wanted(copy) else { return Ok(false) };
+        // A registry that only an old image names may be long gone, which is no problem.
+        let upstream = match asker {
+            Asker::Background => self.upstreams.owner(copy),
+            _ => self.upstreams.wanted(copy),
+        };
+        let Some(upstream) = upstream else { return Ok(false) };
         let asker = match asker {
-            Asker::Anonymous => dockless_upstream::Asker::Anonymous,
+            Asker::Anonymous | Asker::Background => dockless_upstream::Asker::Anonymous,
             Asker::Client { user, password } => {
                 dockless_upstream::Asker::Client(Account::with_password("", user, password))
             }

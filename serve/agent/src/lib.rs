@@ -109,6 +109,8 @@ pub enum Asker<'a> {
     Client { user: &'a str, password: &'a str },
     /// The agent itself.
     Node,
+    /// No client: the agent asks without a login whether an old image of its machine is public.
+    Background,
 }
 
 /// The registries behind an agent.

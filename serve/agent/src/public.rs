@@ -100,7 +100,7 @@ impl PublicContent {
         if is_known || self.memory.was_refused(copy, &whole_repository()) {
             return;
         }
-        match self.registries.serves(copy, &format!("manifests/{digest}"), Asker::Anonymous).await {
+        match self.registries.serves(copy, &format!("manifests/{digest}"), Asker::Background).await {
             Ok(true) => {
                 self.memory.note_public(copy, &digest);
                 if let Reference::Tag(tag) = name {
