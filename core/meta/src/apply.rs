@@ -38,6 +38,7 @@ pub fn apply(
     time_ms: u64,
     command: &Command,
 ) -> Result<Result<Vec<Event>, Rejection>, TableError> {
+    // Read these first, because the command may overwrite or delete their rows.
     let earlier_push = origin::earlier_push(tables, command)?;
     let scans = scan_marks::find(tables, command)?;
     let outcome = match command {
@@ -66,6 +67,7 @@ pub fn apply(
         Command::CopyManifest(put) => manifest::copy(tables, put, time_ms),
         Command::ForgetDeletions { before_ms } => change::forget(tables, *before_ms),
         Command::RemoveUnused { repository, digest, kind, since_ms } => {
+            // A flag in `since_ms` turns this into `Command::forget_deleted`, which removes entries of the recycle bin.
             match bin::forgotten_until(*since_ms) {
                 Some(until_ms) => bin::forget(tables, repository, digest, until_ms).map(|()| Ok(Vec::new())),
                 None => unused::remove(tables, repository, digest, *kind, *since_ms),
@@ -77,16 +79,18 @@ pub fn apply(
         Command::ChangeAccounts { changes } => account::change(tables, index, changes),
         Command::ChangeShared(change) => shared_blob::change(tables, change, time_ms),
     }?;
+
     let (renewals, events): (Vec<_>, Vec<_>) = match outcome {
         Ok(events) => events.into_iter().partition(Event::is_renewal),
         Err(rejection) => return Ok(Err(rejection)),
     };
     change::stamp(tables, time_ms, command, &events)?;
+
     // A renewal sets a tag to its current manifest. Store it only in a swarm, whose members must learn the new stamp.
-    let is_stamped = !renewals.is_empty()
+    let should_store_renewals = !renewals.is_empty()
         && !matches!(command, Command::CopyManifest(_))
         && change::member(tables)?.is_some();
-    let renewals = if is_stamped { renewals } else { Vec::new() };
+    let renewals = if should_store_renewals { renewals } else { Vec::new() };
     if !events.is_empty() || !renewals.is_empty() {
         scan_marks::store(tables, index, &scans)?;
         let mut origins = origin::of_events(tables, command, &events, earlier_push)?;

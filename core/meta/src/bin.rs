@@ -25,11 +25,11 @@ use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableRead, TableWrite};
 use crate::{history, scan_marks};
 
 /// The name prefix of the repositories of object storage. Objects have their own versions, and get no entries.
-const BUCKETS: &str = "s3/";
+const BUCKET_PREFIX: &str = "s3/";
 
 /// A flag bit in the time of a `RemoveUnused` that makes the command remove entries of the bin. No content is listed
 /// with such a time, so the command changes nothing in earlier releases.
-const OF_BIN: u64 = 1 << 62;
+const BIN_FLAG: u64 = 1 << 62;
 
 /// Something that was deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,14 +104,14 @@ impl Command {
     /// Removes the entries of the bin with this digest that were made at or before `until_ms`.
     #[must_use]
     pub fn forget_deleted(repository: RepositoryName, digest: Digest, until_ms: u64) -> Self {
-        let since_ms = OF_BIN | until_ms.min(OF_BIN - 1);
+        let since_ms = BIN_FLAG | until_ms.min(BIN_FLAG - 1);
         Self::RemoveUnused { repository, digest, kind: ReferenceKind::Manifest, since_ms }
     }
 }
 
 /// The `until_ms` of [`Command::forget_deleted`]; `None` for the time of an ordinary `RemoveUnused`.
 pub(crate) fn forgotten_until(since_ms: u64) -> Option<u64> {
-    (OF_BIN..2 * OF_BIN).contains(&since_ms).then(|| since_ms - OF_BIN)
+    (BIN_FLAG..2 * BIN_FLAG).contains(&since_ms).then(|| since_ms - BIN_FLAG)
 }
 
 pub(crate) fn entries_prefix(repository: &RepositoryName, digest: &Digest) -> String {
@@ -159,7 +159,7 @@ impl Deletion<'_> {
         tag: &Tag,
         digest: &Digest,
     ) -> Result<(), TableError> {
-        if self.is_of_objects() || is_object_tag(tag) {
+        if self.is_in_bucket() || is_object_tag(tag) {
             return Ok(());
         }
         let pushed_ms = rows::tagged_since(tables, self.repository, digest, tag)?;
@@ -174,7 +174,7 @@ impl Deletion<'_> {
         row: &ManifestRow,
         facts: &ManifestFacts,
     ) -> Result<(), TableError> {
-        if self.is_of_objects() {
+        if self.is_in_bucket() {
             return Ok(());
         }
         let text = tables.get(Table::Contents, &key::of_digest(digest))?;
@@ -202,7 +202,7 @@ impl Deletion<'_> {
 
     /// Notes a blob, if the repository has it.
     pub(crate) fn note_blob(&self, tables: &mut dyn TableWrite, digest: &Digest) -> Result<(), TableError> {
-        if self.is_of_objects() {
+        if self.is_in_bucket() {
             return Ok(());
         }
         let Some(size) = tables.get(Table::Links, &key::of_content(self.repository, digest))? else {
@@ -220,14 +220,14 @@ impl Deletion<'_> {
         stamp_ms: u64,
     ) -> Result<(), TableError> {
         let is_own = self.time.stamp_ms.is_none();
-        if !is_own || stamp_ms == self.time.since_ms || self.is_of_objects() {
+        if !is_own || stamp_ms == self.time.since_ms || self.is_in_bucket() {
             return Ok(());
         }
         self.add(tables, digest, BinContent::Stamp { stamp_ms })
     }
 
-    fn is_of_objects(&self) -> bool {
-        self.repository.as_str().starts_with(BUCKETS)
+    fn is_in_bucket(&self) -> bool {
+        self.repository.as_str().starts_with(BUCKET_PREFIX)
     }
 
     /// Stores an entry, unless a later deletion has already stored one with the same key.
@@ -285,9 +285,9 @@ pub(crate) fn on_tag_set(
     tag: &Tag,
     digest: &Digest,
 ) -> Result<(), TableError> {
-    tables
-        .delete(Table::Accounts, format!("{}:{tag}", entries_prefix(repository, digest)).as_bytes())
-        .map(drop)
+    let key = format!("{}:{tag}", entries_prefix(repository, digest));
+    tables.delete(Table::Accounts, key.as_bytes())?;
+    Ok(())
 }
 
 /// Removes the entry of a manifest that the repository has again.
@@ -331,8 +331,8 @@ pub(crate) fn forget(
                     }
                 }
                 BinContent::Blob { .. } => {
-                    tables
-                        .delete(Table::Accounts, format!("{}{repository}", blob_prefix(digest)).as_bytes())?;
+                    let marker_key = format!("{}{repository}", blob_prefix(digest));
+                    tables.delete(Table::Accounts, marker_key.as_bytes())?;
                 }
                 BinContent::Tag { .. } | BinContent::Part | BinContent::Stamp { .. } => {}
             }

@@ -193,17 +193,16 @@ impl PutManifest {
     #[must_use]
     pub fn of(repository: RepositoryName, record: crate::ManifestRecord) -> Self {
         let crate::ManifestRecord { digest, media_type, bytes, facts } = record;
-        let (tags, only_if, immutable_tags, require_references) = Default::default();
         Self {
             repository,
             digest,
             media_type,
             bytes,
             facts,
-            tags,
-            only_if,
-            immutable_tags,
-            require_references,
+            tags: Vec::new(),
+            only_if: None,
+            immutable_tags: false,
+            require_references: false,
         }
     }
 }

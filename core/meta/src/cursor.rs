@@ -31,7 +31,8 @@ impl WebhookCursor {
 
     /// The command that deletes the cursor; `None` if there is none.
     pub fn delete(&self, view: &View) -> Result<Option<Command>, LedgerError> {
-        let change = |before| AccountChange { key: self.0.clone(), before: Some(before), after: None };
-        Ok(view.row(&self.0)?.map(|before| Command::ChangeAccounts { changes: vec![change(before)] }))
+        let Some(before) = view.row(&self.0)? else { return Ok(None) };
+        let change = AccountChange { key: self.0.clone(), before: Some(before), after: None };
+        Ok(Some(Command::ChangeAccounts { changes: vec![change] }))
     }
 }

@@ -143,17 +143,20 @@ pub(crate) fn image_changes(events: Vec<Event>) -> Vec<ImageChange> {
             _ => None,
         })
         .collect();
-    let change = |event| {
-        let (deleted, repository, tag, digest) = match event {
-            Event::TagSet { repository, tag, digest, .. } => (false, repository, Some(tag), Some(digest)),
-            Event::ManifestPut { repository, digest, created: true, .. } if !tagged.contains(&digest) => {
-                (false, repository, None, Some(digest))
-            }
-            Event::TagDeleted { repository, tag, .. } => (true, repository, Some(tag), None),
-            Event::ManifestDeleted { repository, digest, .. } => (true, repository, None, Some(digest)),
-            _ => return None,
-        };
-        Some(ImageChange { deleted, repository, tag, digest })
+    let to_change = |event| match event {
+        Event::TagSet { repository, tag, digest, .. } => {
+            Some(ImageChange { deleted: false, repository, tag: Some(tag), digest: Some(digest) })
+        }
+        Event::ManifestPut { repository, digest, created: true, .. } if !tagged.contains(&digest) => {
+            Some(ImageChange { deleted: false, repository, tag: None, digest: Some(digest) })
+        }
+        Event::TagDeleted { repository, tag, .. } => {
+            Some(ImageChange { deleted: true, repository, tag: Some(tag), digest: None })
+        }
+        Event::ManifestDeleted { repository, digest, .. } => {
+            Some(ImageChange { deleted: true, repository, tag: None, digest: Some(digest) })
+        }
+        _ => None,
     };
-    events.into_iter().filter_map(change).collect()
+    events.into_iter().filter_map(to_change).collect()
 }

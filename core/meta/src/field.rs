@@ -146,14 +146,17 @@ impl<'a> FieldReader<'a> {
 
     pub(crate) fn integer(&mut self) -> Result<u64, RecordError> {
         let mut value = 0_u64;
-        for place in 0..VARINT_BYTES_MAX {
+        for position in 0..VARINT_BYTES_MAX {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
-            // Reject bits beyond the 64th, and a trailing zero byte, which the shortest form never has.
-            if bits << (place * 7) >> (place * 7) != bits || (byte == 0 && place > 0) {
+            let shift = position * 7;
+            let exceeds_64_bits = (bits << shift) >> shift != bits;
+            // The shortest form, which is the only valid one, never ends with a zero byte.
+            let is_padded = byte == 0 && position > 0;
+            if exceeds_64_bits || is_padded {
                 break;
             }
-            value |= bits << (place * 7);
+            value |= bits << shift;
             if byte & 0x80 == 0 {
                 return Ok(value);
             }

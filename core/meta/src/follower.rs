@@ -59,27 +59,35 @@ impl EventFollower {
             if seen > limit {
                 return Ok(false);
             }
-            events.into_iter().try_for_each(|(_, event)| visit(event))?;
+            for (_, event) in events {
+                visit(event)?;
+            }
         }
         Ok(true)
     }
 
+    /// Moves the position to the end of `page`, or past the events that were missed.
     fn advance<T>(
         &mut self,
         view: &View,
         page: Result<Vec<T>, LedgerError>,
         index_of: impl Fn(&T) -> u64,
     ) -> Result<Result<Vec<T>, MissedEvents>, LedgerError> {
-        // `Err` holds the position at which to continue after events were missed.
-        let page = match page {
-            _ if self.after > view.index() => Err(view.index()),
-            Err(LedgerError::Trimmed { first }) => Err(first.saturating_sub(1)),
-            page => Ok(page?),
-        };
-        self.after = match &page {
-            Ok(page) => page.last().map_or(view.index(), index_of),
-            Err(after) => *after,
-        };
-        Ok(page.map_err(|_| MissedEvents))
+        // A position beyond the end means that the ledger was replaced.
+        if self.after > view.index() {
+            self.after = view.index();
+            return Ok(Err(MissedEvents));
+        }
+        match page {
+            Ok(page) => {
+                self.after = page.last().map_or(view.index(), index_of);
+                Ok(Ok(page))
+            }
+            Err(LedgerError::Trimmed { first }) => {
+                self.after = first.saturating_sub(1);
+                Ok(Err(MissedEvents))
+            }
+            Err(error) => Err(error),
+        }
     }
 }

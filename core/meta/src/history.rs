@@ -42,15 +42,15 @@ pub(crate) fn note(
     if is_object_tag(tag) || tables.get(Table::Manifests, &key::of_content(repository, digest))?.is_none() {
         return Ok(());
     }
-    let link = format!("{}{tag}", of_manifest(repository, digest));
-    if let Some(earlier) = tables.get(Table::Accounts, link.as_bytes())? {
-        tables.delete(Table::Accounts, &earlier)?;
+    let link_key = format!("{}{tag}", of_manifest(repository, digest));
+    if let Some(old_entry_key) = tables.get(Table::Accounts, link_key.as_bytes())? {
+        tables.delete(Table::Accounts, &old_entry_key)?;
     }
     // Inverting the bits of the time makes the latest entry sort first.
-    let row = format!("{}{:016x} {digest}", of_tag(repository, tag), !until_ms);
+    let entry_key = format!("{}{:016x} {digest}", of_tag(repository, tag), !until_ms);
     let since_ms = rows::tagged_since(tables, repository, digest, tag)?.unwrap_or(0);
-    tables.put(Table::Accounts, row.as_bytes(), since_ms.to_string().as_bytes())?;
-    tables.put(Table::Accounts, link.as_bytes(), row.as_bytes())
+    tables.put(Table::Accounts, entry_key.as_bytes(), since_ms.to_string().as_bytes())?;
+    tables.put(Table::Accounts, link_key.as_bytes(), entry_key.as_bytes())
 }
 
 /// Removes the rows of a manifest that leaves a repository.

@@ -31,6 +31,7 @@ pub struct Journal {
     last: Option<LastSegment>,
     /// The number of the next command.
     next: u64,
+    /// Why the journal refuses records until it is opened again.
     failed: Option<String>,
     syncs: u64,
 }
@@ -58,7 +59,7 @@ pub type Visit<'a, E> = &'a mut dyn FnMut(u64, &[u8]) -> Result<(), E>;
 /// # Errors
 /// If the directory cannot be read.
 pub fn first_kept(disk: &dyn Disk, directory: &Path) -> Result<Option<u64>, JournalError> {
-    Ok(list(disk, directory)?.first().copied())
+    Ok(list_segments(disk, directory)?.first().copied())
 }
 
 impl Journal {
@@ -77,7 +78,7 @@ impl Journal {
     ) -> Result<(Self, Found), E> {
         create_dir_durable(&*disk, directory).map_err(io_error("make the directory of"))?;
         let mut journal = Self {
-            segments: list(&*disk, directory)?,
+            segments: list_segments(&*disk, directory)?,
             disk,
             directory: directory.to_owned(),
             segment_bytes,
@@ -141,15 +142,15 @@ impl Journal {
             return Ok(());
         }
         let frame = frame::encode(self.next, records);
-        let done = self.append_frame(&frame);
-        match &done {
+        let result = self.append_frame(&frame);
+        match &result {
             Ok(()) => self.next += records.len() as u64,
             Err(JournalError::Failed(why) | JournalError::Damaged(why) | JournalError::Unsettled(why)) => {
                 self.failed = Some(why.clone());
             }
             Err(JournalError::Full) => {}
         }
-        done
+        result
     }
 
     /// Deletes the segments that only have records below `first`. The newest segment is kept.
@@ -167,16 +168,18 @@ impl Journal {
     }
 
     fn append_frame(&mut self, frame: &[u8]) -> Result<(), JournalError> {
-        let full = self.last.as_ref().is_none_or(|last| {
-            last.end > SEGMENT_HEADER_BYTES as u64 && last.end + frame.len() as u64 > self.segment_bytes
+        let needs_new_segment = self.last.as_ref().is_none_or(|last| {
+            let has_frames = last.end > SEGMENT_HEADER_BYTES as u64;
+            has_frames && last.end + frame.len() as u64 > self.segment_bytes
         });
-        if full {
+        if needs_new_segment {
             self.begin_segment()?;
         }
         let last = self.last.as_mut().expect("a segment was begun just before");
         if let Err(error) = write_all_at(&*last.file, frame, last.end) {
-            let cut = last.file.set_len(last.end);
-            return match (cut, error.kind()) {
+            // If the partial frame can be cut off, a full disk leaves the journal unchanged.
+            let truncation = last.file.set_len(last.end);
+            return match (truncation, error.kind()) {
                 (Ok(()), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
                     Err(JournalError::Full)
                 }
@@ -213,7 +216,7 @@ impl Journal {
     }
 }
 
-fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<u64>, JournalError> {
+fn list_segments(disk: &dyn Disk, directory: &Path) -> Result<Vec<u64>, JournalError> {
     let entries = match disk.list(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(io_error("list"))?,

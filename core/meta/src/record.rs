@@ -87,17 +87,19 @@ pub fn check_limits(command: &Command) -> Result<(), Rejection> {
 }
 
 fn check_accounts(changes: &[AccountChange]) -> Result<(), Rejection> {
-    let bytes = |change: &AccountChange| {
-        let text = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-        change.key.len() + text(&change.before) + text(&change.after)
-    };
     if changes.len() > ACCOUNT_CHANGES_MAX {
         return Err(Rejection::TooLarge { limit: "1,000 changes of accounts at once" });
     }
-    if changes.iter().any(|change| bytes(change) > ACCOUNT_BYTES_MAX)
-        || changes.iter().map(bytes).sum::<usize>() > ENTRY_BYTES_MAX / 2
-    {
+    let has_oversized_change = changes.iter().any(|change| change_bytes(change) > ACCOUNT_BYTES_MAX);
+    if has_oversized_change || changes.iter().map(change_bytes).sum::<usize>() > ENTRY_BYTES_MAX / 2 {
         return Err(Rejection::TooLarge { limit: "1 MiB for an account" });
     }
     Ok(())
+}
+
+/// The length of the key and both values.
+fn change_bytes(change: &AccountChange) -> usize {
+    let before = change.before.as_ref().map_or(0, String::len);
+    let after = change.after.as_ref().map_or(0, String::len);
+    change.key.len() + before + after
 }

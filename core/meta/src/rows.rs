@@ -193,8 +193,13 @@ pub(crate) fn encode_unused(since_ms: u64, cause: UnusedCause) -> Vec<u8> {
     writer.finish()
 }
 
-/// Since when and why something may be unused.
-pub(crate) fn decode_unused(value: &[u8]) -> Result<(u64, UnusedCause), RecordError> {
+/// Since when and why something may be unused: the value of a row of [`Table::Unused`].
+pub(crate) struct UnusedValue {
+    pub(crate) since_ms: u64,
+    pub(crate) cause: UnusedCause,
+}
+
+pub(crate) fn decode_unused(value: &[u8]) -> Result<UnusedValue, RecordError> {
     let mut reader = FieldReader::new(value);
     let since_ms = reader.integer()?;
     let cause = match reader.byte()? {
@@ -203,7 +208,7 @@ pub(crate) fn decode_unused(value: &[u8]) -> Result<(u64, UnusedCause), RecordEr
         2 => UnusedCause::Released,
         _ => return Err(RecordError::Invalid("cause")),
     };
-    Ok((since_ms, cause))
+    Ok(UnusedValue { since_ms, cause })
 }
 
 pub(crate) fn decode_unused_row(row: &Row) -> Result<Unused, TableError> {
@@ -214,7 +219,7 @@ pub(crate) fn decode_unused_row(row: &Row) -> Result<Unused, TableError> {
         ReferenceKind::Manifest
     };
     let (repository, digest) = key::split_repository(rest)?;
-    let (since_ms, cause) = decode_unused(&row.value)?;
+    let UnusedValue { since_ms, cause } = decode_unused(&row.value)?;
     Ok(Unused { repository, digest: decode_digest(digest)?, kind, since_ms, cause })
 }
 
@@ -258,8 +263,8 @@ pub(crate) fn referenced_by(
     digest: &Digest,
 ) -> Result<Option<Digest>, TableError> {
     let prefix = key::of_content(repository, digest);
-    let first = starting_with(tables, Table::References, &prefix, 1)?;
-    Ok(first.first().map(|row| decode_digest(&row.key[prefix.len()..])).transpose()?)
+    let references = starting_with(tables, Table::References, &prefix, 1)?;
+    Ok(references.first().map(|row| decode_digest(&row.key[prefix.len()..])).transpose()?)
 }
 
 /// Visits the rows from `from` to before `until`, a page at a time, until `visit` breaks.
@@ -275,14 +280,14 @@ pub(crate) fn each(
     loop {
         let page = tables.range(table, &from, until, page_rows)?;
         let Some(last) = page.last() else { return Ok(()) };
-        let full = page.len() == page_rows;
+        let is_page_full = page.len() == page_rows;
         let next = key::successor(&last.key);
         for row in page {
             if visit(row)?.is_break() {
                 return Ok(());
             }
         }
-        if !full {
+        if !is_page_full {
             return Ok(());
         }
         from = next.into();

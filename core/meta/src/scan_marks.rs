@@ -30,9 +30,7 @@ pub(crate) fn is_scan(facts: &ManifestFacts) -> bool {
 /// The scan results that a command stores or removes. Must be called before the command is applied.
 pub(crate) fn find(tables: &dyn TableRead, command: &Command) -> Result<Vec<Digest>, TableError> {
     let removed: Vec<(&RepositoryName, &Digest)> = match command {
-        Command::PutManifest(put) => {
-            return Ok(Vec::from_iter(is_scan(&put.facts).then(|| put.digest.clone())));
-        }
+        Command::PutManifest(put) if is_scan(&put.facts) => return Ok(vec![put.digest.clone()]),
         Command::DeleteManifest { repository, digest }
         | Command::RemoveUnused { repository, digest, kind: ReferenceKind::Manifest, .. } => {
             vec![(repository, digest)]
@@ -77,7 +75,10 @@ pub(crate) fn leave_out<T>(
     }
     let scans = rows::text(&tables.get(Table::Meta, &key_of(index))?.unwrap_or_default())?;
     let is_scan = |digest: &Digest| scans.contains(digest.as_str());
-    changes.retain(|(change, _)| change.tag.is_some() || !change.digest.as_ref().is_some_and(is_scan));
+    changes.retain(|(change, _)| {
+        let is_untagged_scan = change.tag.is_none() && change.digest.as_ref().is_some_and(is_scan);
+        !is_untagged_scan
+    });
     Ok(())
 }
 

@@ -86,7 +86,9 @@ impl SharedBlob {
 
     /// The blob in a row of the table of accounts, if it is one.
     pub(crate) fn of_row(key: &str, value: &str) -> Option<(Digest, Self)> {
-        Some((Digest::parse(key.strip_prefix(ROWS)?).ok()?, Self::decode(value).ok()?))
+        let digest = Digest::parse(key.strip_prefix(ROWS)?).ok()?;
+        let blob = Self::decode(value).ok()?;
+        Some((digest, blob))
     }
 
     pub(crate) fn encode(self) -> String {
@@ -94,7 +96,8 @@ impl SharedBlob {
     }
 
     pub(crate) fn decode(text: &str) -> Result<Self, RecordError> {
-        match text.split(' ').map(str::parse).collect::<Result<Vec<u64>, _>>().as_deref() {
+        let numbers: Result<Vec<u64>, _> = text.split(' ').map(str::parse).collect();
+        match numbers.as_deref() {
             Ok(&[generation, size, stored, claimed_ms]) => {
                 Ok(Self { generation, size, is_stored: stored == 1, claimed_ms })
             }

@@ -101,7 +101,7 @@ pub fn list(disk: &dyn Disk, directory: &Path) -> Result<Vec<u64>, SnapshotError
 /// # Errors
 /// If the disk or the tables fail; other snapshots are not changed.
 pub fn write(disk: &Arc<dyn Disk>, directory: &Path, time_ms: u64, view: &View) -> Result<(), SnapshotError> {
-    write_file(disk, directory, time_ms, view, true, &RowEdits::default())
+    write_file(disk, directory, time_ms, view, Orphans::Included, &RowEdits::default())
 }
 
 /// How the rows in a snapshot differ from those of the ledger.
@@ -126,7 +126,7 @@ pub fn write_edited(
     view: &View,
     edits: &RowEdits,
 ) -> Result<(), SnapshotError> {
-    write_file(disk, directory, time_ms, view, true, edits)
+    write_file(disk, directory, time_ms, view, Orphans::Included, edits)
 }
 
 /// Writes what all nodes of a cluster have in common: everything but the files of this node.
@@ -139,7 +139,14 @@ pub fn write_common(
     time_ms: u64,
     view: &View,
 ) -> Result<(), SnapshotError> {
-    write_file(disk, directory, time_ms, view, false, &RowEdits::default())
+    write_file(disk, directory, time_ms, view, Orphans::LeftOut, &RowEdits::default())
+}
+
+/// Whether a snapshot lists the orphans: the blob files of this node that no repository links.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Orphans {
+    Included,
+    LeftOut,
 }
 
 fn write_file(
@@ -147,7 +154,7 @@ fn write_file(
     directory: &Path,
     time_ms: u64,
     view: &View,
-    with_orphans: bool,
+    orphans: Orphans,
     edits: &RowEdits,
 ) -> Result<(), SnapshotError> {
     create_dir_durable(&**disk, directory).map_err(failed("make the directory of", directory))?;
@@ -161,7 +168,7 @@ fn write_file(
         zstd::Encoder::new(DiskWriter::new(file.clone()), COMPRESSION_LEVEL).map_err(io("compress"))?;
     encoder.include_checksum(true).map_err(io("compress"))?;
     let mut lines = LineWriter { path: &unfinished, output: encoder, count: 0 };
-    write_lines(&mut lines, view, time_ms, with_orphans, edits)?;
+    write_lines(&mut lines, view, time_ms, orphans, edits)?;
     let writer = lines.output.finish().map_err(io("write"))?;
     writer.finish().map_err(io("write"))?;
     file.sync_data().map_err(io("sync"))?;
@@ -171,8 +178,8 @@ fn write_file(
 /// Deletes all but the newest `kept` snapshots, and unfinished ones. Returns the number of the oldest that is left.
 pub fn prune(disk: &dyn Disk, directory: &Path, kept: usize) -> Result<Option<u64>, SnapshotError> {
     let found = list(disk, directory)?;
-    let gone = found.len().saturating_sub(kept.max(1));
-    let old = found[..gone].iter().map(|index| path_of(directory, *index));
+    let surplus = found.len().saturating_sub(kept.max(1));
+    let old = found[..surplus].iter().map(|index| path_of(directory, *index));
     let entries = disk.list(directory).map_err(failed("list", directory))?;
     let unfinished = entries.iter().filter_map(|entry| entry.name.to_str());
     let unfinished = unfinished.filter(|name| name.ends_with(UNFINISHED)).map(|name| directory.join(name));
@@ -180,7 +187,7 @@ pub fn prune(disk: &dyn Disk, directory: &Path, kept: usize) -> Result<Option<u6
         disk.remove(&path).map_err(failed("remove", &path))?;
     }
     disk.sync_dir(directory).map_err(failed("remove", directory))?;
-    Ok(found.get(gone).copied())
+    Ok(found.get(surplus).copied())
 }
 
 /// Loads a snapshot into empty tables.
@@ -219,21 +226,23 @@ pub(crate) fn load_counting(
         Line::Snapshot(_) => rows::FORMAT,
         _ => return Err(lines.damaged("it does not begin with its number")),
     };
-    let mut ended = false;
-    while !ended {
-        let mut failed = None;
+
+    let mut has_ended = false;
+    while !has_ended {
+        // A transaction can only fail with a `TableError`, so other errors are passed out here.
+        let mut snapshot_error = None;
         let written = tables.write(&mut |tables| {
             match load_lines(&mut lines, tables) {
-                Ok(end) => ended = end,
+                Ok(is_at_end) => has_ended = is_at_end,
                 Err(SnapshotError::Tables(error)) => return Err(error),
                 Err(error) => {
-                    failed = Some(error);
+                    snapshot_error = Some(error);
                     return Err(TableError::Damaged("the snapshot".to_owned()));
                 }
             }
-            if ended { note_index(tables, index, format) } else { Ok(()) }
+            if has_ended { note_index(tables, index, format) } else { Ok(()) }
         });
-        if let Some(error) = failed {
+        if let Some(error) = snapshot_error {
             return Err(error);
         }
         written?;
@@ -288,9 +297,9 @@ pub fn read_lines(
     let decoder = zstd::Decoder::new(DiskReader::new(file)).map_err(failed("read", path))?;
     let mut lines = LineReader { path, input: BufReader::new(decoder), line: Vec::new(), count: 0 };
     loop {
-        let before = lines.count;
+        let lines_before = lines.count;
         let line = match lines.next()? {
-            Line::End(end) if end.lines == before => return lines.finish(),
+            Line::End(end) if end.lines == lines_before => return lines.finish(),
             Line::End(_) => return Err(lines.damaged("lines are missing")),
             line => line,
         };
@@ -326,7 +335,7 @@ fn write_lines<W: Write>(
     lines: &mut LineWriter<'_, W>,
     view: &View,
     time_ms: u64,
-    with_orphans: bool,
+    orphans: Orphans,
     edits: &RowEdits,
 ) -> Result<(), SnapshotError> {
     let member = change::member(view.tables())?;
@@ -355,7 +364,7 @@ fn write_lines<W: Write>(
         let size = rows::decode_integer(&row.value)?;
         Ok(Line::Blob(line::Blob { repository, digest, size }))
     })?;
-    if with_orphans {
+    if orphans == Orphans::Included {
         write_table(lines, view, Table::Orphans, &|_, row| {
             let OrphanBlob { digest, since_ms, expected } = rows::decode_orphan(row)?;
             Ok(Line::Orphan(line::Orphan { digest, since_ms, expected }))
@@ -388,6 +397,17 @@ fn write_lines<W: Write>(
         let time_ms = rows::decode_integer(&row.value)?;
         Ok(Line::Pulled(line::Pulled { repository, digest, time_ms }))
     })?;
+    write_accounts(lines, view, edits)?;
+    let count = lines.count;
+    lines.put(&Line::End(line::End { lines: count }))
+}
+
+/// Writes the rows of the table of accounts, with the changes of `edits`.
+fn write_accounts<W: Write>(
+    lines: &mut LineWriter<'_, W>,
+    view: &View,
+    edits: &RowEdits,
+) -> Result<(), SnapshotError> {
     let mut written = Ok(());
     rows::each(view.tables(), Table::Accounts, &[], None, &mut |row| {
         let key = rows::text(&row.key)?;
@@ -401,8 +421,7 @@ fn write_lines<W: Write>(
     for (key, value) in edits.added.iter().cloned() {
         lines.put(&Line::Account(line::Account { key, value }))?;
     }
-    let count = lines.count;
-    lines.put(&Line::End(line::End { lines: count }))
+    Ok(())
 }
 
 fn manifest_line(tables: &dyn TableRead, row: &Row) -> Result<Line, TableError> {
@@ -423,12 +442,12 @@ fn write_table<W: Write>(
     table: Table,
     read: &dyn Fn(&dyn TableRead, &Row) -> Result<Line, TableError>,
 ) -> Result<(), SnapshotError> {
-    let mut failed = Ok(());
+    let mut written = Ok(());
     rows::each(view.tables(), table, &[], None, &mut |row| {
-        failed = lines.put(&read(view.tables(), &row)?);
-        Ok(if failed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        written = lines.put(&read(view.tables(), &row)?);
+        Ok(if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
-    failed
+    written
 }
 
 struct LineReader<'a, R> {
@@ -470,9 +489,9 @@ fn load_lines<R: BufRead>(
     tables: &mut dyn TableWrite,
 ) -> Result<bool, SnapshotError> {
     for _ in 0..LINES_PER_WRITE {
-        let before = lines.count;
+        let lines_before = lines.count;
         match lines.next()? {
-            Line::End(end) if end.lines == before => return lines.finish().map(|()| true),
+            Line::End(end) if end.lines == lines_before => return lines.finish().map(|()| true),
             Line::End(_) => return Err(lines.damaged("lines are missing")),
             Line::Snapshot(_) => return Err(lines.damaged("a second beginning")),
             Line::Content(content) => {
@@ -494,7 +513,7 @@ fn load_lines<R: BufRead>(
             }
             Line::Change(change) => {
                 let (repository, name, row) =
-                    change_of(change).ok_or_else(|| lines.damaged("a change is invalid"))?;
+                    parse_change(change).ok_or_else(|| lines.damaged("a change is invalid"))?;
                 load::change(tables, &repository, &name, &row)?;
             }
             Line::Unused(unused) => load::unused(tables, &unused.into())?,
@@ -511,18 +530,15 @@ fn load_lines<R: BufRead>(
     Ok(false)
 }
 
-fn change_of(line: line::Change) -> Option<(RepositoryName, Reference, ChangeRow)> {
+fn parse_change(line: line::Change) -> Option<(RepositoryName, Reference, ChangeRow)> {
     let line::Change { repository, name, target, time_ms, node, accounts, signature, arrived_ms } = line;
     let signature = match signature {
         Some(digits) => Some(hex::decode(&digits)?.try_into().ok()?),
         None => None,
     };
     let stamp = Stamp { time_ms, node: node.parse().ok()? };
-    Some((
-        repository,
-        Reference::parse(&name).ok()?,
-        ChangeRow { target, stamp, accounts, signature, arrived_ms },
-    ))
+    let name = Reference::parse(&name).ok()?;
+    Some((repository, name, ChangeRow { target, stamp, accounts, signature, arrived_ms }))
 }
 
 /// The file of a snapshot.

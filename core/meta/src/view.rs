@@ -181,7 +181,7 @@ impl View {
     ) -> Result<Vec<(Digest, RepositoryName)>, LedgerError> {
         let Ok(lowest) = Digest::parse(&format!("sha256:{digits:0<64}")) else { return Ok(Vec::new()) };
         let table = if kind == ReferenceKind::Blob { Table::Holders } else { Table::ContentHolders };
-        // The key begins with one byte for the algorithm.
+        // The key begins with one byte for the algorithm, then one for every two digits. `retain` checks an odd digit.
         let prefix = &key::of_digest(&lowest)[..=digits.len() / 2];
         let mut holders = self.page(table, prefix, None, limit, |row| {
             let (digest, repository) = key::split_digest(&row.key)?;
@@ -231,7 +231,8 @@ impl View {
             key::after_prefix(&prefix).as_deref(),
             &mut |row| {
                 let since_ms = if row.value.is_empty() { 0 } else { rows::decode_integer(&row.value)? };
-                tags.push((since_ms, key::tag(key::split_digest(&row.key[prefix.len()..])?.1)?));
+                let (_digest, tag) = key::split_digest(&row.key[prefix.len()..])?;
+                tags.push((since_ms, key::tag(tag)?));
                 Ok(ControlFlow::Continue(()))
             },
         )?;
@@ -390,9 +391,12 @@ impl View {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<(String, String)>, LedgerError> {
-        // Skip the row with the empty key, which holds the revision.
-        let after = after.unwrap_or_default().as_bytes();
-        let after = (prefix.is_empty() || !after.is_empty()).then_some(after);
+        let after = match after {
+            Some(key) if !key.is_empty() => Some(key.as_bytes()),
+            // Skip the row with the empty key, which holds the revision.
+            _ if prefix.is_empty() => Some(rows::ACCOUNTS_REVISION),
+            _ => None,
+        };
         self.page(Table::Accounts, prefix.as_bytes(), after, limit, |row| {
             Ok((rows::text(&row.key)?, rows::text(&row.value)?))
         })
@@ -410,14 +414,14 @@ impl View {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<ObjectEntry>, LedgerError> {
-        let class = rows::object::prefix(repository, class);
-        let place = |rest: &[u8]| [class.as_slice(), rest].concat();
-        let first = place(prefix.as_bytes());
-        let from = place(from);
-        let until = key::after_prefix(&first);
-        let rows = self.tables.range(Table::Objects, first.max(from).as_slice(), until.as_deref(), limit)?;
+        let class_key = rows::object::prefix(repository, class);
+        let prefix_key = [class_key.as_slice(), prefix.as_bytes()].concat();
+        let from_key = [class_key.as_slice(), from].concat();
+        let until = key::after_prefix(&prefix_key);
+        let start = prefix_key.max(from_key);
+        let rows = self.tables.range(Table::Objects, &start, until.as_deref(), limit)?;
         let entry = |row: &Row| {
-            let (name, version) = rows::object::split(&row.key[class.len()..])?;
+            let (name, version) = rows::object::split(&row.key[class_key.len()..])?;
             let rows::object::ObjectRow { digest, summary } = rows::object::ObjectRow::decode(&row.value)?;
             Ok::<_, TableError>(ObjectEntry { name, version, digest, summary })
         };
@@ -442,13 +446,19 @@ impl View {
         self.stored_events(after, limit, |event| !event.is_renewal())
     }
 
+    /// The number of the oldest command whose events were not deleted.
+    fn first_command_with_events(&self) -> Result<u64, TableError> {
+        Ok(rows::meta_integer(&*self.tables, meta::EVENTS_FROM)?.unwrap_or(1))
+    }
+
+    /// As [`View::events`], but it can include renewals: tags that were set to the manifest that they had.
     fn stored_events(
         &self,
         after: u64,
         limit: usize,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Result<Vec<(u64, Event)>, LedgerError> {
-        let first = rows::meta_integer(&*self.tables, meta::EVENTS_FROM)?.unwrap_or(1);
+        let first = self.first_command_with_events()?;
         if after.saturating_add(1) < first {
             return Err(LedgerError::Trimmed { first });
         }
@@ -469,7 +479,7 @@ impl View {
     /// # Errors
     /// As [`View::events`].
     pub fn changes_after(&self, after: u64, limit: usize) -> Result<Vec<CommandChanges>, LedgerError> {
-        let first = rows::meta_integer(&*self.tables, meta::EVENTS_FROM)?.unwrap_or(1);
+        let first = self.first_command_with_events()?;
         if after.saturating_add(1) < first {
             return Err(LedgerError::Trimmed { first });
         }
@@ -503,18 +513,20 @@ impl View {
         const PAGE: u64 = 250;
         const PAGES_MAX: usize = 40;
         let is_removal = |event: &Event| match event {
-            Event::BlobUnlinked { repository: of, digest }
-            | Event::ManifestDeleted { repository: of, digest, .. } => {
-                of == repository && digests.contains(digest)
+            Event::BlobUnlinked { repository: changed, digest }
+            | Event::ManifestDeleted { repository: changed, digest, .. } => {
+                changed == repository && digests.contains(digest)
             }
             _ => false,
         };
         let mut until = self.index + 1;
         for _ in 0..PAGES_MAX {
             let from = until.saturating_sub(PAGE);
-            let first = key::of_index(from);
-            let end = key::of_index(until);
-            for row in self.tables.range(Table::Events, &first, Some(&end), PAGE as usize)?.iter().rev() {
+            let from_key = key::of_index(from);
+            let until_key = key::of_index(until);
+            for row in
+                self.tables.range(Table::Events, &from_key, Some(&until_key), PAGE as usize)?.iter().rev()
+            {
                 let EventsRow { events, time_ms, .. } = rows::event::decode(&row.value)?;
                 // Imports have the times of their first pushes, so an earlier time does not end the search.
                 if time_ms >= Some(since_ms) && events.iter().any(is_removal) {
@@ -547,17 +559,19 @@ impl View {
                 Err(LedgerError::Trimmed { .. }) => return Ok(None),
                 events => events?,
             };
-            (after, count) = (events.last().map_or(self.index, |(index, _)| *index), count + events.len());
+            after = events.last().map_or(self.index, |(index, _)| *index);
+            count += events.len();
             if count > limit {
                 return Ok(None);
             }
             names.extend(events.into_iter().filter_map(|(_, event)| match event {
-                Event::TagSet { repository: of, tag, .. } | Event::TagDeleted { repository: of, tag, .. } => {
-                    (of == *repository).then_some(Reference::Tag(tag))
+                Event::TagSet { repository: changed, tag, .. }
+                | Event::TagDeleted { repository: changed, tag, .. } => {
+                    (changed == *repository).then_some(Reference::Tag(tag))
                 }
-                Event::ManifestPut { repository: of, digest, .. }
-                | Event::ManifestDeleted { repository: of, digest, .. } => {
-                    (of == *repository).then_some(Reference::Digest(digest))
+                Event::ManifestPut { repository: changed, digest, .. }
+                | Event::ManifestDeleted { repository: changed, digest, .. } => {
+                    (changed == *repository).then_some(Reference::Digest(digest))
                 }
                 _ => None,
             }));
@@ -569,7 +583,7 @@ impl View {
     /// The commands that have events, newest first; only those before command `before`, if it is given. Looks at up to
     /// `limit` command numbers, many of which may have no events.
     pub fn past_commands(&self, before: Option<u64>, limit: usize) -> Result<PastCommands, LedgerError> {
-        let first = rows::meta_integer(&*self.tables, meta::EVENTS_FROM)?.unwrap_or(1);
+        let first = self.first_command_with_events()?;
         let limit = limit.clamp(1, RANGE_ROWS_MAX);
         let until = before.unwrap_or(u64::MAX).min(self.index.saturating_add(1));
         let from = until.saturating_sub(limit as u64).max(first);
@@ -581,7 +595,7 @@ impl View {
                 commands.push(self.changes_in(row)?);
             }
         }
-        Ok(PastCommands { commands, before: Some(from).filter(|from| *from > first) })
+        Ok(PastCommands { commands, before: (from > first).then_some(from) })
     }
 
     /// This node's identity in its swarm; `None` outside a swarm.
@@ -601,7 +615,7 @@ impl View {
             Reference::Tag(tag) => change::of_tag(&*self.tables, repository, tag, &member)?,
             Reference::Digest(_) => change::find(&*self.tables, repository, name)?,
         };
-        Ok(row.map(|row| named(repository, name.clone(), row)))
+        Ok(row.map(|row| name_change(repository, name.clone(), row)))
     }
 
     /// One page of the newest known changes of a repository's tags and manifests, and the next `after` if there are
@@ -620,12 +634,15 @@ impl View {
         let from =
             after.map_or_else(|| prefix.clone(), |after| key::successor(&key::of_name(repository, after)));
         let limit = limit.clamp(1, RANGE_ROWS_MAX);
-        let noted = self.tables.range(Table::Changes, &from, until.as_deref(), limit)?;
-        let tags = self.tables.range(Table::Tags, &from, until.as_deref(), limit)?;
+
+        // Read both tables, because a tag from before the node joined has no row in `Changes`.
+        let change_rows = self.tables.range(Table::Changes, &from, until.as_deref(), limit)?;
+        let tag_rows = self.tables.range(Table::Tags, &from, until.as_deref(), limit)?;
         // If `limit` cut a list short, end the page at that list's last name: later names may be missing from it.
-        let ends = [&noted, &tags].into_iter().filter(|rows| rows.len() == limit);
-        let end = ends.filter_map(|rows| rows.last()).map(|row| row.key.clone()).min();
-        let keys: BTreeSet<_> = noted.iter().chain(&tags).map(|row| row.key.clone()).collect();
+        let cut_lists = [&change_rows, &tag_rows].into_iter().filter(|rows| rows.len() == limit);
+        let end = cut_lists.filter_map(|rows| rows.last()).map(|row| row.key.clone()).min();
+        let keys: BTreeSet<_> = change_rows.iter().chain(&tag_rows).map(|row| row.key.clone()).collect();
+
         let mut changes = Vec::new();
         for key in keys.iter().filter(|key| end.as_ref().is_none_or(|end| *key <= end)) {
             let name = key::name(&key[prefix.len()..])?;
@@ -635,9 +652,12 @@ impl View {
                     change::find(&*self.tables, repository, &name)?.filter(|change| change.target.is_none())
                 }
             };
-            changes.extend(row.map(|row| named(repository, name, row)));
+            if let Some(row) = row {
+                changes.push(name_change(repository, name, row));
+            }
         }
-        Ok((changes, end.map(|end| key::name(&end[prefix.len()..])).transpose()?))
+        let next_after = end.map(|end| key::name(&end[prefix.len()..])).transpose()?;
+        Ok((changes, next_after))
     }
 
     /// Whether this node knows of a push to a repository on any member. Also true if the first page has only deletions
@@ -655,7 +675,8 @@ impl View {
         Ok(page.len() == PAGE)
     }
 
-    /// Whether the newest change of a name is one that this node has [brought](crate::NewStamp::Brought).
+    /// Whether the newest change of a name is one that this node has [brought](crate::NewStamp::Brought) into its
+    /// swarm: it had the name before it joined.
     pub fn is_brought(&self, repository: &RepositoryName, name: &Reference) -> Result<bool, LedgerError> {
         let value = self.tables.get(Table::Changes, &key::of_name(repository, name))?;
         let row = value.map(|value| ChangeRow::decode(&value)).transpose().map_err(TableError::from)?;
@@ -668,8 +689,9 @@ impl View {
         after: Option<&RepositoryName>,
     ) -> Result<Option<RepositoryName>, LedgerError> {
         let from = after.and_then(|after| key::after_prefix(&key::of_repository(after))).unwrap_or_default();
-        let first = self.tables.range(Table::Changes, &from, None, 1)?.pop();
-        Ok(first.map(|row| key::split_repository(&row.key).map(|(repository, _)| repository)).transpose()?)
+        let Some(row) = self.tables.range(Table::Changes, &from, None, 1)?.pop() else { return Ok(None) };
+        let (repository, _name) = key::split_repository(&row.key)?;
+        Ok(Some(repository))
     }
 
     /// The changes, in all repositories, that `is_wanted` accepts. Reads all changes. `is_wanted` also gets the time at
@@ -683,8 +705,10 @@ impl View {
             let (repository, name) = key::split_repository(&row.key)?;
             let row = change::decode(&*self.tables, &row.value)?;
             let arrived_ms = row.arrived_ms;
-            let change = named(&repository, key::name(name)?, row);
-            found.extend(is_wanted(&change, arrived_ms).then_some(change));
+            let change = name_change(&repository, key::name(name)?, row);
+            if is_wanted(&change, arrived_ms) {
+                found.push(change);
+            }
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(found)
@@ -722,7 +746,7 @@ impl View {
     }
 }
 
-fn named(repository: &RepositoryName, name: Reference, row: ChangeRow) -> NameChange {
+fn name_change(repository: &RepositoryName, name: Reference, row: ChangeRow) -> NameChange {
     let ChangeRow { target, stamp, accounts, signature, .. } = row;
     NameChange { repository: repository.clone(), name, target, stamp, accounts, signature }
 }

@@ -4,7 +4,7 @@ use dockless_oci::digest::Digest;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::name::RepositoryName;
 
-use super::counts::{Counts, difference};
+use super::counts::{Counts, signed};
 use super::{Outcome, unused};
 use crate::answer::UnusedCause;
 use crate::bin::{Deletion, DeletionTime};
@@ -22,7 +22,7 @@ pub(super) fn expect(
     if tables.get(Table::Blobs, &key::of_digest(digest))?.is_none() {
         let mut counts = Counts::default();
         add_orphan(tables, &mut counts, digest, time_ms, true)?;
-        counts.settle(tables, None)?;
+        counts.store(tables, None)?;
     }
     Ok(Ok(Vec::new()))
 }
@@ -30,8 +30,8 @@ pub(super) fn expect(
 /// Removes a blob from the list of orphans after its file was deleted.
 pub(super) fn forget(tables: &mut dyn TableWrite, digest: &Digest) -> Result<Outcome, TableError> {
     let mut counts = Counts::default();
-    revive(tables, &mut counts, digest)?;
-    counts.settle(tables, None)?;
+    remove_orphan(tables, &mut counts, digest)?;
+    counts.store(tables, None)?;
     Ok(Ok(Vec::new()))
 }
 
@@ -52,8 +52,7 @@ pub(super) fn link(
         return Ok(Err(Rejection::SizeConflict { digest: digest.clone(), stored, stated: size }));
     }
     // Until a manifest references it, the blob counts as unused; pushing it again restarts its grace period.
-
-    if held(tables, repository, digest)?.is_some() {
+    if linked_size(tables, repository, digest)?.is_some() {
         if tables.get(Table::Unused, &key::of_unused(ReferenceKind::Blob, repository, digest))?.is_some() {
             unused::list(tables, ReferenceKind::Blob, repository, digest, time_ms, UnusedCause::Pushed)?;
         }
@@ -62,7 +61,7 @@ pub(super) fn link(
     let mut counts = Counts::default();
     insert(tables, &mut counts, repository, digest, size)?;
     unused::list(tables, ReferenceKind::Blob, repository, digest, time_ms, UnusedCause::Pushed)?;
-    counts.settle(tables, Some(repository))?;
+    counts.store(tables, Some(repository))?;
     let repository = repository.clone();
     let digest = digest.clone();
     Ok(Ok(vec![Event::BlobLinked { repository, digest, size, mounted_from: mounted_from.cloned() }]))
@@ -76,7 +75,7 @@ pub(super) fn mount(
     digest: &Digest,
     time_ms: u64,
 ) -> Result<Outcome, TableError> {
-    match held(tables, from, digest)? {
+    match linked_size(tables, from, digest)? {
         Some(size) => link(tables, repository, digest, size, Some(from), time_ms),
         None => Ok(Err(Rejection::SourceUnknown)),
     }
@@ -102,7 +101,7 @@ pub(super) fn unlink(
     digest: &Digest,
     time_ms: u64,
 ) -> Result<Outcome, TableError> {
-    if held(tables, repository, digest)?.is_some()
+    if linked_size(tables, repository, digest)?.is_some()
         && let Some(by) = rows::referenced_by(tables, repository, digest)?
     {
         return Ok(Err(Rejection::BlobReferenced { by }));
@@ -117,8 +116,8 @@ pub(super) fn drop_copy(
     digest: &Digest,
     time_ms: u64,
 ) -> Result<Outcome, TableError> {
-    let Some(size) = held(tables, repository, digest)? else { return Ok(Err(Rejection::BlobUnknown)) };
-    let mut counts = Counts { blobs: -1, bytes: -difference(size), ..Counts::default() };
+    let Some(size) = linked_size(tables, repository, digest)? else { return Ok(Err(Rejection::BlobUnknown)) };
+    let mut counts = Counts { blobs: -1, bytes: -signed(size), ..Counts::default() };
     tables.delete(Table::Links, &key::of_content(repository, digest))?;
     tables.delete(Table::Holders, &key::of_holder(digest, repository))?;
     tables.delete(Table::Unused, &key::of_unused(ReferenceKind::Blob, repository, digest))?;
@@ -126,15 +125,16 @@ pub(super) fn drop_copy(
     if !rows::any_with(tables, Table::Holders, &key::of_digest(digest))? {
         tables.delete(Table::Blobs, &key::of_digest(digest))?;
         counts.distinct_blobs -= 1;
-        counts.distinct_bytes -= difference(size);
+        counts.distinct_bytes -= signed(size);
         add_orphan(tables, &mut counts, digest, time_ms, false)?;
         events.push(Event::BlobOrphaned { digest: digest.clone() });
     }
-    counts.settle(tables, Some(repository))?;
+    counts.store(tables, Some(repository))?;
     Ok(Ok(events))
 }
 
-fn held(
+/// The size of a blob, if the repository links it.
+fn linked_size(
     tables: &dyn TableRead,
     repository: &RepositoryName,
     digest: &Digest,
@@ -154,12 +154,12 @@ pub(super) fn insert(
     tables.put(Table::Links, &key::of_content(repository, digest), &rows::encode_integer(size))?;
     tables.put(Table::Holders, &key::of_holder(digest, repository), &[])?;
     counts.blobs += 1;
-    counts.bytes += difference(size);
+    counts.bytes += signed(size);
     if tables.get(Table::Blobs, &key::of_digest(digest))?.is_none() {
         tables.put(Table::Blobs, &key::of_digest(digest), &rows::encode_integer(size))?;
         counts.distinct_blobs += 1;
-        counts.distinct_bytes += difference(size);
-        revive(tables, counts, digest)?;
+        counts.distinct_bytes += signed(size);
+        remove_orphan(tables, counts, digest)?;
     }
     Ok(())
 }
@@ -180,7 +180,11 @@ pub(super) fn add_orphan(
 }
 
 /// Removes a blob from the list of orphans.
-fn revive(tables: &mut dyn TableWrite, counts: &mut Counts, digest: &Digest) -> Result<(), TableError> {
+fn remove_orphan(
+    tables: &mut dyn TableWrite,
+    counts: &mut Counts,
+    digest: &Digest,
+) -> Result<(), TableError> {
     if tables.delete(Table::Orphans, &key::of_digest(digest))? {
         counts.orphans -= 1;
     }

@@ -19,7 +19,7 @@ use crate::rows::{self, key, meta};
 use crate::tables::{Row, Table, TableError, TableRead, TableWrite};
 
 /// The number of changes that one `ForgetDeletions` looks at, which takes some milliseconds.
-const LOOKED_AT_MAX: usize = 1_000;
+const FORGET_PAGE_ROWS: usize = 1_000;
 
 /// A placeholder for this node's id in the rows of names that it had before it joined its swarm. Not a valid key.
 pub(crate) const ALONE: NodeId = NodeId([0; 32]);
@@ -71,14 +71,11 @@ pub(super) fn stamp(
         _ => None,
     }));
     for (name, target) in names {
-        let before = find(tables, repository, &name)?.map_or(0, |before| before.stamp.time_ms);
-        let stamp = Stamp { time_ms: time_ms.max(before + 1), node };
-        put(
-            tables,
-            repository,
-            &name,
-            &ChangeRow { target, stamp, accounts, signature: None, arrived_ms: None },
-        )?;
+        // The new stamp must win over the stored one, even if this node's clock is behind.
+        let previous_ms = find(tables, repository, &name)?.map_or(0, |previous| previous.stamp.time_ms);
+        let stamp = Stamp { time_ms: time_ms.max(previous_ms + 1), node };
+        let row = ChangeRow { target, stamp, accounts, signature: None, arrived_ms: None };
+        put(tables, repository, &name, &row)?;
     }
     Ok(())
 }
@@ -92,7 +89,7 @@ pub(super) fn merge(
     let mut events = Vec::new();
     for change in changes {
         let NameChange { repository, name, target, stamp, accounts, signature } = change;
-        if newest(tables, repository, name)?.is_some_and(|known| known >= *stamp) {
+        if newest_stamp(tables, repository, name)?.is_some_and(|known| known >= *stamp) {
             release_if_untagged(tables, change, time_ms)?;
             continue;
         }
@@ -103,8 +100,8 @@ pub(super) fn merge(
         match (name, target) {
             (Reference::Tag(tag), Some(digest)) => {
                 // A time of 0 means that the time is unknown.
-                let since = Some(stamp.time_ms).filter(|time_ms| *time_ms > 0);
-                events.push(tag::point(tables, &mut counts, repository, tag, digest, since, time_ms)?);
+                let since_ms = (stamp.time_ms > 0).then_some(stamp.time_ms);
+                events.push(tag::point(tables, &mut counts, repository, tag, digest, since_ms, time_ms)?);
             }
             (Reference::Tag(tag), None) => {
                 if let Some(digest) = tag::current(tables, repository, tag)? {
@@ -121,9 +118,10 @@ pub(super) fn merge(
                 manifest::keep_in_bin(tables, &deletion, digest)?;
                 events.extend(manifest::erase_held(tables, &mut counts, repository, digest, time_ms)?);
             }
+            // The push of a manifest only gets its row below. Its bytes come with a `CopyManifest`.
             (Reference::Digest(_), Some(_)) => {}
         }
-        counts.settle(tables, Some(repository))?;
+        counts.store(tables, Some(repository))?;
         let row = ChangeRow {
             target: target.clone(),
             stamp: *stamp,
@@ -140,10 +138,11 @@ pub(super) fn merge(
 /// Otherwise the image would count as pushed without a tag, and stay much longer.
 fn release_if_untagged(
     tables: &mut dyn TableWrite,
-    late: &NameChange,
+    late_change: &NameChange,
     time_ms: u64,
 ) -> Result<(), TableError> {
-    let NameChange { repository, name: name @ Reference::Tag(_), target: Some(digest), .. } = late else {
+    let NameChange { repository, name: name @ Reference::Tag(_), target: Some(digest), .. } = late_change
+    else {
         return Ok(());
     };
     let Some(deletion) = find(tables, repository, name)?.filter(|known| known.target.is_none()) else {
@@ -151,8 +150,9 @@ fn release_if_untagged(
     };
     let push = find(tables, repository, &Reference::Digest(digest.clone()))?;
     let listed = tables.get(Table::Unused, &key::of_unused(ReferenceKind::Manifest, repository, digest))?;
-    let cause = listed.map(|value| rows::decode_unused(&value)).transpose()?.map(|(_, cause)| cause);
-    if cause == Some(UnusedCause::Pushed) && push.is_none_or(|push| push.stamp < deletion.stamp) {
+    let cause = listed.map(|value| rows::decode_unused(&value)).transpose()?.map(|row| row.cause);
+    let was_pushed_before_deletion = push.is_none_or(|push| push.stamp < deletion.stamp);
+    if cause == Some(UnusedCause::Pushed) && was_pushed_before_deletion {
         unused::list_manifest(tables, repository, digest, time_ms, UnusedCause::Released)?;
     }
     Ok(())
@@ -161,14 +161,14 @@ fn release_if_untagged(
 /// Removes the tombstones older than `before_ms` from one page of the changes. The next call continues after that page.
 pub(super) fn forget(tables: &mut dyn TableWrite, before_ms: u64) -> Result<Outcome, TableError> {
     let from = tables.get(Table::Meta, meta::FORGET_FROM)?.unwrap_or_default();
-    let page = tables.range(Table::Changes, &from, None, LOOKED_AT_MAX)?;
+    let page = tables.range(Table::Changes, &from, None, FORGET_PAGE_ROWS)?;
     for row in &page {
         if is_deletion_before(row, before_ms)? {
             tables.delete(Table::Changes, &row.key)?;
         }
     }
     match page.last() {
-        Some(last) if page.len() == LOOKED_AT_MAX => {
+        Some(last) if page.len() == FORGET_PAGE_ROWS => {
             tables.put(Table::Meta, meta::FORGET_FROM, &key::successor(&last.key))?
         }
         _ => drop(tables.delete(Table::Meta, meta::FORGET_FROM)?),
@@ -206,7 +206,7 @@ pub(super) fn is_deleted(
 }
 
 /// When a name was last changed; `None` if it is unknown. The time is 0 for a name without a row.
-fn newest(
+fn newest_stamp(
     tables: &dyn TableRead,
     repository: &RepositoryName,
     name: &Reference,
@@ -214,14 +214,14 @@ fn newest(
     if let Some(change) = find(tables, repository, name)? {
         return Ok(Some(change.stamp));
     }
-    let held = match name {
+    let exists = match name {
         Reference::Tag(tag) => tag::current(tables, repository, tag)?.is_some(),
         Reference::Digest(digest) => {
             tables.get(Table::Manifests, &key::of_content(repository, digest))?.is_some()
         }
     };
     let member = member(tables)?;
-    if !held {
+    if !exists {
         return Ok(None);
     }
     Ok(member.map(|member| Stamp { time_ms: 0, node: member.node }))

@@ -13,6 +13,7 @@ pub(super) struct Counts {
     pub(super) tags: i64,
     pub(super) blobs: i64,
     pub(super) bytes: i64,
+    /// The `distinct_` counts include content once, however many repositories have it.
     pub(super) distinct_blobs: i64,
     pub(super) distinct_bytes: i64,
     pub(super) orphans: i64,
@@ -20,19 +21,19 @@ pub(super) struct Counts {
 
 impl Counts {
     /// Writes the repository's row and the totals.
-    pub(super) fn settle(
+    pub(super) fn store(
         &self,
         tables: &mut dyn TableWrite,
         repository: Option<&RepositoryName>,
     ) -> Result<(), TableError> {
-        let repositories = match repository {
-            Some(repository) => self.settle_repository(tables, repository)?,
+        let repositories_added = match repository {
+            Some(repository) => self.store_repository(tables, repository)?,
             None => 0,
         };
         let value = tables.get(Table::Meta, meta::TOTALS)?;
         let before = value.map(|value| Totals::decode(&value)).transpose()?.unwrap_or_default();
         let mut totals = before;
-        add(&mut totals.repositories, repositories)?;
+        add(&mut totals.repositories, repositories_added)?;
         add(&mut totals.blobs, self.distinct_blobs)?;
         add(&mut totals.bytes, self.distinct_bytes)?;
         add(&mut totals.manifests, self.manifests)?;
@@ -46,7 +47,7 @@ impl Counts {
     }
 
     /// Writes the repository's row. Returns 1 if the repository is new, -1 if it is gone, else 0.
-    fn settle_repository(
+    fn store_repository(
         &self,
         tables: &mut dyn TableWrite,
         repository: &RepositoryName,
@@ -62,6 +63,7 @@ impl Counts {
         if usage == before {
             return Ok(0);
         }
+        // The catalog lists the repositories that have at least one manifest.
         match (before.manifests, usage.manifests) {
             (0, 1..) => tables.put(Table::Catalog, name, &[])?,
             (1.., 0) => drop(tables.delete(Table::Catalog, name)?),
@@ -93,6 +95,6 @@ fn add(value: &mut u64, difference: i64) -> Result<(), TableError> {
 }
 
 /// Converts a size to a signed number, saturating at `i64::MAX`.
-pub(super) fn difference(size: u64) -> i64 {
+pub(super) fn signed(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }

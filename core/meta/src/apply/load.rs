@@ -29,7 +29,7 @@ pub(crate) fn manifest(
 ) -> Result<(), TableError> {
     let mut counts = Counts::default();
     manifest::insert(tables, &mut counts, repository, digest, row, facts)?;
-    counts.settle(tables, Some(repository))
+    counts.store(tables, Some(repository))
 }
 
 pub(crate) fn tag(
@@ -42,7 +42,7 @@ pub(crate) fn tag(
     let mut counts = Counts::default();
     // The tag replaces nothing, so the last argument is not used.
     tag::point(tables, &mut counts, repository, tag, digest, time_ms, 0)?;
-    counts.settle(tables, Some(repository))
+    counts.store(tables, Some(repository))
 }
 
 /// Restores a blob of a repository.
@@ -54,7 +54,7 @@ pub(crate) fn link(
 ) -> Result<(), TableError> {
     let mut counts = Counts::default();
     blob::insert(tables, &mut counts, repository, digest, size)?;
-    counts.settle(tables, Some(repository))
+    counts.store(tables, Some(repository))
 }
 
 /// Restores this node's identity in its swarm.
@@ -97,5 +97,5 @@ pub(crate) fn account(tables: &mut dyn TableWrite, key: &str, value: &str) -> Re
 pub(crate) fn orphan(tables: &mut dyn TableWrite, orphan: &OrphanBlob) -> Result<(), TableError> {
     let mut counts = Counts::default();
     blob::add_orphan(tables, &mut counts, &orphan.digest, orphan.since_ms, orphan.expected)?;
-    counts.settle(tables, None)
+    counts.store(tables, None)
 }

@@ -6,7 +6,7 @@ use dockless_oci::digest::Digest;
 use dockless_oci::manifest::{ManifestFacts, ReferenceFact, ReferenceKind};
 use dockless_oci::name::RepositoryName;
 
-use super::counts::{Counts, difference};
+use super::counts::{Counts, signed};
 use super::{Outcome, change, object, tag, unused};
 use crate::answer::UnusedCause;
 use crate::bin::{self, Deletion, DeletionTime};
@@ -32,12 +32,14 @@ pub(super) fn put(
     let PutManifest { repository, digest, media_type, bytes, facts, .. } = put;
     let mut counts = Counts::default();
     let row = ManifestRow { size: bytes.len() as u64, media_type: media_type.clone() };
-    let held = find(tables, repository, digest)?;
-    let created = held.is_none();
-    if held.as_ref().is_none_or(|(held, held_facts)| *held != row || held_facts != facts) {
+    let existing = find(tables, repository, digest)?;
+    let created = existing.is_none();
+    let needs_new_rows =
+        existing.as_ref().is_none_or(|(old_row, old_facts)| *old_row != row || old_facts != facts);
+    if needs_new_rows {
         // If the manifest was pushed with another media type before, replace its rows.
-        if let Some((held, held_facts)) = &held {
-            erase(tables, &mut counts, repository, digest, held, held_facts)?;
+        if let Some((old_row, old_facts)) = &existing {
+            erase(tables, &mut counts, repository, digest, old_row, old_facts)?;
         }
         put_content(tables, digest, bytes)?;
         insert(tables, &mut counts, repository, digest, &row, facts)?;
@@ -49,6 +51,7 @@ pub(super) fn put(
     if created {
         bin::on_manifest_put(tables, repository, digest)?;
     }
+
     let mut events = vec![Event::ManifestPut {
         repository: repository.clone(),
         digest: digest.clone(),
@@ -63,7 +66,7 @@ pub(super) fn put(
     if put.tags.is_empty() {
         unused::list(tables, ReferenceKind::Manifest, repository, digest, time_ms, UnusedCause::Pushed)?;
     }
-    counts.settle(tables, Some(repository))?;
+    counts.store(tables, Some(repository))?;
     Ok(Ok(events))
 }
 
@@ -96,16 +99,20 @@ fn refusal(tables: &dyn TableRead, put: &PutManifest) -> Result<Option<Rejection
 }
 
 fn refusal_of_tags(tables: &dyn TableRead, put: &PutManifest) -> Result<Option<Rejection>, TableError> {
-    let holds =
+    let is_condition_met =
         |current: Option<&Digest>| put.only_if.as_ref().is_none_or(|condition| condition.holds(current));
     if put.tags.is_empty() {
-        let held = tables.get(Table::Manifests, &key::of_content(&put.repository, &put.digest))?;
-        let current = held.map(|_| put.digest.clone());
-        return Ok((!holds(current.as_ref())).then_some(Rejection::TagChanged { current }));
+        // Without tags, the condition applies to the manifest itself.
+        let existing = tables.get(Table::Manifests, &key::of_content(&put.repository, &put.digest))?;
+        let current = existing.is_some().then(|| put.digest.clone());
+        if is_condition_met(current.as_ref()) {
+            return Ok(None);
+        }
+        return Ok(Some(Rejection::TagChanged { current }));
     }
     for tag in &put.tags {
         let current = tag::current(tables, &put.repository, tag)?;
-        if !holds(current.as_ref()) {
+        if !is_condition_met(current.as_ref()) {
             return Ok(Some(Rejection::TagChanged { current }));
         }
         if let Some(current) = current
@@ -131,7 +138,10 @@ fn refusal_of_references(tables: &dyn TableRead, put: &PutManifest) -> Result<Op
             _ => {}
         }
     }
-    Ok((!missing.is_empty()).then_some(Rejection::ReferencesMissing { digests: missing }))
+    if missing.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Rejection::ReferencesMissing { digests: missing }))
 }
 
 /// The size of a referenced blob or manifest if this repository holds it. Other repositories are not checked, since
@@ -181,7 +191,7 @@ pub(super) fn delete(
     }
     erase(tables, &mut counts, repository, digest, &row, &facts)?;
     unused::list_released(tables, repository, digest, &facts, time_ms)?;
-    counts.settle(tables, Some(repository))?;
+    counts.store(tables, Some(repository))?;
     let repository = repository.clone();
     let digest = digest.clone();
     events.push(Event::ManifestDeleted { repository, digest, subject: facts.subject });
@@ -217,6 +227,7 @@ pub(super) fn erase_held(
     Ok(Some(Event::ManifestDeleted { repository, digest, subject: facts.subject }))
 }
 
+/// The row of a manifest and its facts (the fields parsed from it), if the repository has the manifest.
 fn find(
     tables: &dyn TableRead,
     repository: &RepositoryName,
@@ -252,11 +263,11 @@ pub(super) fn insert(
         tables.put(Table::Referrers, &key::of_reference(repository, subject, digest), &descriptor)?;
     }
     if !rows::any_with(tables, Table::ContentHolders, &key::of_digest(digest))? {
-        counts.distinct_bytes += difference(row.size);
+        counts.distinct_bytes += signed(row.size);
     }
     tables.put(Table::ContentHolders, &key::of_holder(digest, repository), &[])?;
     counts.manifests += 1;
-    counts.bytes += difference(row.size);
+    counts.bytes += signed(row.size);
     // Another node may have set tags before the manifest arrived, so add their objects to the index now.
     object::list_all(tables, repository, digest)
 }
@@ -288,10 +299,10 @@ fn erase(
     tables.delete(Table::ContentHolders, &key::of_holder(digest, repository))?;
     if !rows::any_with(tables, Table::ContentHolders, &key::of_digest(digest))? {
         tables.delete(Table::Contents, &key::of_digest(digest))?;
-        counts.distinct_bytes -= difference(row.size);
+        counts.distinct_bytes -= signed(row.size);
     }
     counts.manifests -= 1;
-    counts.bytes -= difference(row.size);
+    counts.bytes -= signed(row.size);
     Ok(())
 }
 

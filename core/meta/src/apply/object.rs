@@ -33,9 +33,9 @@ pub(super) fn list(
     tag: &Tag,
     digest: &Digest,
 ) -> Result<(), TableError> {
-    let Some((place, summary)) = find(tables, repository, tag, digest)? else { return Ok(()) };
+    let Some((index_key, summary)) = find(tables, repository, tag, digest)? else { return Ok(()) };
     let row = ObjectRow { digest: digest.clone(), summary };
-    tables.put(Table::Objects, &place, &row.encode())
+    tables.put(Table::Objects, &index_key, &row.encode())
 }
 
 /// Removes the object of a tag that pointed to `digest`.
@@ -45,8 +45,8 @@ pub(super) fn unlist(
     tag: &Tag,
     digest: &Digest,
 ) -> Result<(), TableError> {
-    if let Some((place, _)) = find(tables, repository, tag, digest)? {
-        tables.delete(Table::Objects, &place)?;
+    if let Some((index_key, _)) = find(tables, repository, tag, digest)? {
+        tables.delete(Table::Objects, &index_key)?;
     }
     Ok(())
 }
@@ -76,8 +76,8 @@ pub(crate) fn is_listed(
     tag: &Tag,
     digest: &Digest,
 ) -> Result<bool, TableError> {
-    let Some((place, _)) = find(tables, repository, tag, digest)? else { return Ok(false) };
-    Ok(tables.get(Table::Objects, &place)?.is_some())
+    let Some((index_key, _)) = find(tables, repository, tag, digest)? else { return Ok(false) };
+    Ok(tables.get(Table::Objects, &index_key)?.is_some())
 }
 
 fn for_each_tag(
@@ -109,6 +109,6 @@ fn find(
     let Some(bytes) = tables.get(Table::Contents, &key::of_digest(digest))? else { return Ok(None) };
     let Ok(Annotated { mut annotations }) = serde_json::from_slice(&bytes) else { return Ok(None) };
     let Some(name) = annotations.remove(KEY).filter(|name| !name.contains('\0')) else { return Ok(None) };
-    let place = rows::object::key(repository, class, &name, version);
-    Ok(Some((place, annotations.remove(SUMMARY).unwrap_or_default())))
+    let index_key = rows::object::key(repository, class, &name, version);
+    Ok(Some((index_key, annotations.remove(SUMMARY).unwrap_or_default())))
 }

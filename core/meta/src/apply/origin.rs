@@ -2,11 +2,12 @@
 //!
 //! The origins are stored with the events, because the stamp of a name is overwritten by its next change.
 
-use dockless_oci::{Reference, RepositoryName};
+use dockless_oci::Reference;
 
 use super::change;
 use crate::command::Command;
 use crate::event::{Event, ImageChange, Origin, image_changes};
+use crate::rows::change::ChangeRow;
 use crate::tables::{TableError, TableRead};
 
 /// The changes among the events of a command. `origins` has one entry for each event, or none outside a swarm.
@@ -14,8 +15,15 @@ pub(crate) fn changes(events: Vec<Event>, origins: Vec<Option<Origin>>) -> Vec<(
     if origins.is_empty() {
         return image_changes(events).into_iter().map(|change| (change, Origin::Ledger)).collect();
     }
-    let change = |(event, origin): (Event, Option<Origin>)| image_changes(vec![event]).pop().zip(origin);
-    events.into_iter().zip(origins).filter_map(change).collect()
+    let mut changes = Vec::new();
+    for (event, origin) in events.into_iter().zip(origins) {
+        if let Some(change) = image_changes(vec![event]).pop()
+            && let Some(origin) = origin
+        {
+            changes.push((change, origin));
+        }
+    }
+    changes
 }
 
 /// The earlier push of the manifest that a command stores or removes. Must be read before the command is applied.
@@ -25,8 +33,10 @@ pub(crate) fn earlier_push(tables: &dyn TableRead, command: &Command) -> Result<
         Command::RemoveUnused { repository, digest, .. } => (repository, digest),
         _ => return Ok(None),
     };
-    let latest = latest(tables, repository, &Reference::Digest(digest.clone()))?;
-    Ok(latest.and_then(|(origin, exists)| exists.then_some(origin)))
+    match change::find(tables, repository, &Reference::Digest(digest.clone()))? {
+        Some(row) if row.target.is_some() => Ok(Some(origin_of(&row))),
+        _ => Ok(None),
+    }
 }
 
 /// The origin of each event of an applied command; empty outside a swarm.
@@ -39,7 +49,7 @@ pub(crate) fn of_events(
     if change::member(tables)?.is_none() {
         return Ok(Vec::new());
     }
-    let origin = |event: &Event| -> Result<Option<Origin>, TableError> {
+    let origin_of_event = |event: &Event| -> Result<Option<Origin>, TableError> {
         let (repository, name) = match (command, event) {
             (Command::CopyManifest(_) | Command::DropCopy { .. }, _) => return Ok(None),
             // Each member collects its own garbage. Only the member that received the push reports the removal.
@@ -62,20 +72,12 @@ pub(crate) fn of_events(
             ) => (repository, Reference::Digest(digest.clone())),
             _ => return Ok(None),
         };
-        Ok(latest(tables, repository, &name)?.map(|(origin, _)| origin))
+        Ok(change::find(tables, repository, &name)?.as_ref().map(origin_of))
     };
-    events.iter().map(origin).collect()
+    events.iter().map(origin_of_event).collect()
 }
 
-/// The origin of the latest change of a name, and whether the name exists after that change.
-fn latest(
-    tables: &dyn TableRead,
-    repository: &RepositoryName,
-    name: &Reference,
-) -> Result<Option<(Origin, bool)>, TableError> {
-    Ok(change::find(tables, repository, name)?.map(|row| {
-        // An unsigned row is this node's change: it signs its own changes only when it sends them.
-        let origin = if row.signature.is_none() { Origin::Own(row.stamp) } else { Origin::Merged(row.stamp) };
-        (origin, row.target.is_some())
-    }))
+/// The origin of a stored change. An unsigned one is this node's: it signs its own changes only when it sends them.
+fn origin_of(row: &ChangeRow) -> Origin {
+    if row.signature.is_none() { Origin::Own(row.stamp) } else { Origin::Merged(row.stamp) }
 }

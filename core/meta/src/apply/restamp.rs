@@ -10,37 +10,39 @@ use crate::rows::change::ChangeRow;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableWrite};
 
+/// Replaces the stamp of each name. Skips a name that has changed since the command was made.
 pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<Outcome, TableError> {
-    for one in names {
-        let known = change::find(tables, &one.repository, &one.name)?;
-        if known.as_ref().map(|known| known.stamp.time_ms) != one.from_ms {
+    for request in names {
+        let stored = change::find(tables, &request.repository, &request.name)?;
+        if stored.as_ref().map(|stored| stored.stamp.time_ms) != request.from_ms {
             continue;
         }
-        let row = match (one.to, known, change::member(tables)?) {
+        let row = match (request.to, stored, change::member(tables)?) {
             (NewStamp::Forgotten, ..) => {
-                forget(tables, one)?;
+                forget(tables, request)?;
                 continue;
             }
             (NewStamp::Brought(time_ms), ..) => {
-                let target = match &one.name {
-                    Reference::Tag(tag) => tag::current(tables, &one.repository, tag)?,
+                let target = match &request.name {
+                    Reference::Tag(tag) => tag::current(tables, &request.repository, tag)?,
                     Reference::Digest(digest) => Some(digest.clone()),
                 };
                 let stamp = Stamp { time_ms, node: ALONE };
                 ChangeRow { target, stamp, accounts: false, signature: None, arrived_ms: None }
             }
-            (NewStamp::Corrected(time_ms), Some(known), Some(member)) => {
-                ChangeRow { stamp: Stamp { time_ms, node: member.node }, signature: None, ..known }
+            (NewStamp::Corrected(time_ms), Some(stored), Some(member)) => {
+                ChangeRow { stamp: Stamp { time_ms, node: member.node }, signature: None, ..stored }
             }
             (NewStamp::Corrected(_), ..) => continue,
         };
-        if let (Reference::Tag(tag), Some(digest)) = (&one.name, &row.target)
-            && rows::tagged_since(tables, &one.repository, digest, tag)? > Some(row.stamp.time_ms)
+        // The time since which a tag points to its manifest must not be later than the new stamp.
+        if let (Reference::Tag(tag), Some(digest)) = (&request.name, &row.target)
+            && rows::tagged_since(tables, &request.repository, digest, tag)? > Some(row.stamp.time_ms)
         {
-            let key = key::of_tagged(&one.repository, digest, tag);
+            let key = key::of_tagged(&request.repository, digest, tag);
             tables.put(Table::Tagged, &key, &rows::encode_integer(row.stamp.time_ms))?;
         }
-        change::put(tables, &one.repository, &one.name, &row)?;
+        change::put(tables, &request.repository, &request.name, &row)?;
     }
     Ok(Ok(Vec::new()))
 }
@@ -55,7 +57,7 @@ fn forget(tables: &mut dyn TableWrite, Restamp { repository, name, .. }: &Restam
     {
         let mut counts = Counts::default();
         tag::remove(tables, &mut counts, repository, tag, &digest)?;
-        counts.settle(tables, Some(repository))?;
+        counts.store(tables, Some(repository))?;
     }
     Ok(())
 }

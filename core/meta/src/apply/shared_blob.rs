@@ -18,12 +18,13 @@ pub(super) fn change(
     let claimed_ms = time_ms.max(1);
     match change {
         SharedChange::Claim { digest, size, generation, replaces } => {
-            let kept = SharedBlob::find(tables, digest)?.filter(|row| Some(row.generation) != *replaces);
+            // A blob keeps its generation, unless the command replaces exactly that one.
+            let existing = SharedBlob::find(tables, digest)?.filter(|row| Some(row.generation) != *replaces);
             let new = SharedBlob { generation: *generation, size: *size, is_stored: false, claimed_ms };
-            put(tables, digest, SharedBlob { claimed_ms, ..kept.unwrap_or(new) })?;
+            put(tables, digest, SharedBlob { claimed_ms, ..existing.unwrap_or(new) })?;
         }
         SharedChange::Confirm { digest, generation, keeps_claim } => {
-            let Some(row) = of_generation(tables, digest, *generation)? else {
+            let Some(row) = find_generation(tables, digest, *generation)? else {
                 return Ok(Err(Rejection::NotStored));
             };
             let claimed_ms = if *keeps_claim { claimed_ms } else { 0 };
@@ -41,16 +42,15 @@ pub(super) fn change(
         }
         SharedChange::Retire { objects, claimed_until_ms } => {
             for (digest, generation) in objects {
-                let row = of_generation(tables, digest, *generation)?;
-                if row.is_some_and(|row| row.claimed_ms <= *claimed_until_ms)
-                    && tables.get(Table::Blobs, &key::of_digest(digest))?.is_none()
-                {
+                let row = find_generation(tables, digest, *generation)?;
+                let is_unclaimed = row.is_some_and(|row| row.claimed_ms <= *claimed_until_ms);
+                if is_unclaimed && tables.get(Table::Blobs, &key::of_digest(digest))?.is_none() {
                     tables.delete(Table::Accounts, SharedBlob::key(digest).as_bytes())?;
                 }
             }
         }
         SharedChange::Discard { digest, generation } => {
-            if of_generation(tables, digest, *generation)?.is_some() {
+            if find_generation(tables, digest, *generation)?.is_some() {
                 tables.delete(Table::Accounts, SharedBlob::key(digest).as_bytes())?;
             }
         }
@@ -58,7 +58,8 @@ pub(super) fn change(
     Ok(Ok(Vec::new()))
 }
 
-fn of_generation(
+/// The row of a blob, if the blob still has this generation: the random number in the name of its object.
+fn find_generation(
     tables: &dyn TableWrite,
     digest: &Digest,
     generation: u64,

@@ -103,7 +103,7 @@ pub(super) fn set(
     }
     let mut counts = Counts::default();
     let event = point(tables, &mut counts, repository, tag, digest, Some(time_ms), time_ms)?;
-    counts.settle(tables, Some(repository))?;
+    counts.store(tables, Some(repository))?;
     Ok(Ok(vec![event]))
 }
 
@@ -124,6 +124,6 @@ pub(super) fn delete(
     Deletion { repository, time: DeletionTime::own(time_ms) }.note_tag(tables, tag, &digest)?;
     let event = remove(tables, &mut counts, repository, tag, &digest)?;
     unused::list_manifest(tables, repository, &digest, time_ms, UnusedCause::Released)?;
-    counts.settle(tables, Some(repository))?;
+    counts.store(tables, Some(repository))?;
     Ok(Ok(vec![event]))
 }

@@ -15,11 +15,11 @@ use crate::command::Rejection;
 use crate::field::FieldReader;
 use crate::record::v1::read_facts;
 use crate::rows::{self, key};
-use crate::tables::{Row, Table, TableError, TableRead, TableWrite};
+use crate::tables::{Table, TableError, TableRead, TableWrite};
 
 /// The maximum number of manifests visited in search of a tag that keeps one. Nested indexes with signatures need only
 /// a few; a manifest whose search exceeds the limit is kept.
-const LOOKED_AT_MAX: usize = 1_000;
+const VISITED_MAX: usize = 1_000;
 
 /// Rows that are read at once.
 const PAGE: usize = 256;
@@ -35,7 +35,7 @@ pub(super) fn list(
 ) -> Result<(), TableError> {
     let key = key::of_unused(kind, repository, digest);
     if let Some(listed) = tables.get(Table::Unused, &key)?
-        && rows::decode_unused(&listed)?.0 > since_ms
+        && rows::decode_unused(&listed)?.since_ms > since_ms
     {
         return Ok(());
     }
@@ -80,13 +80,8 @@ pub(super) fn list_released(
     loop {
         let page = tables.range(Table::Referrers, &from, key::after_prefix(&prefix).as_deref(), PAGE)?;
         for row in &page {
-            list_manifest(
-                tables,
-                repository,
-                &rows::decode_digest(&row.key[prefix.len()..])?,
-                since_ms,
-                cause,
-            )?;
+            let referrer = rows::decode_digest(&row.key[prefix.len()..])?;
+            list_manifest(tables, repository, &referrer, since_ms, cause)?;
         }
         match page.last() {
             Some(last) if page.len() == PAGE => from = key::successor(&last.key),
@@ -105,14 +100,14 @@ pub(super) fn remove(
 ) -> Result<Outcome, TableError> {
     let key = key::of_unused(kind, repository, digest);
     let listed = tables.get(Table::Unused, &key)?.map(|value| rows::decode_unused(&value)).transpose()?;
-    if listed.is_none_or(|(listed_ms, _)| listed_ms != since_ms) {
+    if listed.is_none_or(|listed| listed.since_ms != since_ms) {
         return Ok(Ok(Vec::new()));
     }
-    let used = match kind {
+    let is_used = match kind {
         ReferenceKind::Blob => rows::referenced_by(tables, repository, digest)?.is_some(),
         ReferenceKind::Manifest => keeper(tables, repository, digest)?.is_some(),
     };
-    if used {
+    if is_used {
         tables.delete(Table::Unused, &key)?;
         return Ok(Ok(Vec::new()));
     }
@@ -127,7 +122,7 @@ pub(super) fn remove(
             }
             let mut counts = Counts::default();
             let removed = manifest::erase_held(tables, &mut counts, repository, digest, since_ms)?;
-            counts.settle(tables, Some(repository))?;
+            counts.store(tables, Some(repository))?;
             change::forget_manifest(tables, repository, digest)?;
             Ok(Ok(removed.into_iter().collect()))
         }
@@ -143,7 +138,7 @@ pub(super) fn drop_copy(
 ) -> Result<Outcome, TableError> {
     let mut counts = Counts::default();
     let removed = manifest::erase_held(tables, &mut counts, repository, digest, time_ms)?;
-    counts.settle(tables, Some(repository))?;
+    counts.store(tables, Some(repository))?;
     Ok(removed.map_or(Err(Rejection::ManifestUnknown), |event| Ok(vec![event])))
 }
 
@@ -169,14 +164,14 @@ pub(crate) fn keeper(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<Option<Keeper>, TableError> {
-    let above = match look_up(tables, repository, digest, None)? {
+    let ancestors = match search_ancestors(tables, repository, digest, None)? {
         TagSearch::Kept(keeper) => return Ok(Some(keeper)),
-        TagSearch::Untagged(above) => above,
+        TagSearch::Untagged(ancestors) => ancestors,
     };
-    for other in above.iter().filter(|other| *other != digest) {
+    for ancestor in ancestors.iter().filter(|ancestor| *ancestor != digest) {
         // An index can list its own subject. Without this check each would keep the other for ever.
-        if !matches!(look_up(tables, repository, other, Some(digest))?, TagSearch::Kept(_)) {
-            return Ok(Some(Keeper::Untagged(other.clone())));
+        if !matches!(search_ancestors(tables, repository, ancestor, Some(digest))?, TagSearch::Kept(_)) {
+            return Ok(Some(Keeper::Untagged(ancestor.clone())));
         }
     }
     Ok(None)
@@ -189,19 +184,20 @@ enum TagSearch {
     Untagged(Vec<Digest>),
 }
 
-/// Searches the indexes and subjects above a manifest for a tag, or for the manifest `wanted`.
-fn look_up(
+/// Searches a manifest and its ancestors, breadth-first, for a tag or for the manifest `wanted`. The parents of a
+/// manifest are the indexes that list it, and its subject.
+fn search_ancestors(
     tables: &dyn TableRead,
     repository: &RepositoryName,
     digest: &Digest,
     wanted: Option<&Digest>,
 ) -> Result<TagSearch, TableError> {
-    let mut order = vec![digest.clone()];
+    let mut queue = vec![digest.clone()];
     let mut seen = BTreeSet::from([digest.clone()]);
-    let mut at = 0;
-    while let Some(current) = order.get(at).cloned() {
-        at += 1;
-        if wanted == Some(&current) || at > LOOKED_AT_MAX {
+    let mut visited = 0;
+    while let Some(current) = queue.get(visited).cloned() {
+        visited += 1;
+        if wanted == Some(&current) || visited > VISITED_MAX {
             return Ok(TagSearch::Kept(Keeper::Untagged(current)));
         }
         let prefix = key::of_content(repository, &current);
@@ -209,16 +205,22 @@ fn look_up(
             let tag = key::tag(&row.key[prefix.len()..])?;
             return Ok(TagSearch::Kept(Keeper::Tag { tag, of: current }));
         }
-        let parents = rows::starting_with(tables, Table::References, &prefix, LOOKED_AT_MAX)?;
-        let parent = |row: &Row| Ok::<_, TableError>(rows::decode_digest(&row.key[prefix.len()..])?);
-        let mut next = parents.iter().map(parent).collect::<Result<Vec<_>, _>>()?;
+
+        let mut parents = Vec::new();
+        for row in rows::starting_with(tables, Table::References, &prefix, VISITED_MAX)? {
+            parents.push(rows::decode_digest(&row.key[prefix.len()..])?);
+        }
         if let Some(facts) = tables.get(Table::Facts, &prefix)?
             && let Some(subject) = read_facts(&mut FieldReader::new(&facts))?.subject
             && tables.get(Table::Manifests, &key::of_content(repository, &subject))?.is_some()
         {
-            next.push(subject);
+            parents.push(subject);
         }
-        order.extend(next.into_iter().filter(|one| seen.insert(one.clone())));
+        for parent in parents {
+            if seen.insert(parent.clone()) {
+                queue.push(parent);
+            }
+        }
     }
-    Ok(TagSearch::Untagged(order))
+    Ok(TagSearch::Untagged(queue))
 }

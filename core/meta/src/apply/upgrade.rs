@@ -13,27 +13,30 @@ const ROWS_PER_WRITE: usize = 10_000;
 /// Lists every untagged manifest and every unreferenced blob as unused, in several transactions.
 #[derive(Default)]
 pub(crate) struct Upgrade {
-    blobs: bool,
+    /// The manifests are checked first, then the blobs.
+    is_checking_blobs: bool,
+    /// The key at which the next step continues.
     from: Vec<u8>,
-    done: bool,
+    is_done: bool,
 }
 
 impl Upgrade {
     pub(crate) const fn is_done(&self) -> bool {
-        self.done
+        self.is_done
     }
 
     /// Handles the next part. `now_ms` becomes the time since when the content is unused, because the real time is
     /// unknown.
-    pub(crate) fn go_on(&mut self, tables: &mut dyn TableWrite, now_ms: u64) -> Result<(), TableError> {
-        let (table, users, kind, cause) = if self.blobs {
+    pub(crate) fn step(&mut self, tables: &mut dyn TableWrite, now_ms: u64) -> Result<(), TableError> {
+        // A row of `table` is in use if a key of `usage_table` begins with its key.
+        let (table, usage_table, kind, cause) = if self.is_checking_blobs {
             (Table::Links, Table::References, ReferenceKind::Blob, UnusedCause::Released)
         } else {
             (Table::Manifests, Table::Tagged, ReferenceKind::Manifest, UnusedCause::TagMoved)
         };
         let page = tables.range(table, &self.from, None, ROWS_PER_WRITE)?;
         for row in &page {
-            if !rows::any_with(tables, users, &row.key)? {
+            if !rows::any_with(tables, usage_table, &row.key)? {
                 let (repository, digest) = key::split_repository(&row.key)?;
                 let digest = rows::decode_digest(digest)?;
                 unused::list(tables, kind, &repository, &digest, now_ms, cause)?;
@@ -41,11 +44,11 @@ impl Upgrade {
         }
         match page.last() {
             Some(last) if page.len() == ROWS_PER_WRITE => self.from = key::successor(&last.key),
-            _ if self.blobs => {
+            _ if self.is_checking_blobs => {
                 tables.put(Table::Meta, meta::FORMAT, &rows::encode_integer(rows::FORMAT))?;
-                self.done = true;
+                self.is_done = true;
             }
-            _ => *self = Self { blobs: true, ..Self::default() },
+            _ => *self = Self { is_checking_blobs: true, ..Self::default() },
         }
         Ok(())
     }

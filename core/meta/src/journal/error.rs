@@ -32,9 +32,9 @@ pub(super) fn full_or(doing: &'static str) -> impl Fn(io::Error) -> JournalError
 /// Like [`io_error`], for operations after the first write: a full disk gives `Unsettled`.
 pub(super) fn unsettled_or(doing: &'static str) -> impl Fn(io::Error) -> JournalError {
     move |error| {
-        let full = is_full(&error);
+        let is_disk_full = is_full(&error);
         match io_error(doing)(error) {
-            JournalError::Failed(why) if full => JournalError::Unsettled(why),
+            JournalError::Failed(why) if is_disk_full => JournalError::Unsettled(why),
             error => error,
         }
     }

@@ -17,6 +17,12 @@ pub(super) const MAGIC: [u8; 4] = *b"DKF1";
 /// Bytes before the payload.
 pub const FRAME_HEADER_BYTES: usize = 24;
 
+// Offsets of the fields of the header.
+const PAYLOAD_BYTES_AT: usize = 4;
+const FIRST_AT: usize = 8;
+const COUNT_AT: usize = 16;
+const CHECKSUM_AT: usize = 20;
+
 /// A batch is closed once its records have this many bytes, so that an append is one short sequential write.
 pub const BATCH_BYTES: usize = 8 << 20;
 
@@ -68,16 +74,16 @@ pub fn encode(first: u64, records: &[Vec<u8>]) -> Vec<u8> {
     );
     let mut frame = Vec::with_capacity(FRAME_HEADER_BYTES + payload_bytes);
     frame.extend_from_slice(&MAGIC);
-    frame.extend_from_slice(&short(payload_bytes));
+    frame.extend_from_slice(&encode_length(payload_bytes));
     frame.extend_from_slice(&first.to_le_bytes());
-    frame.extend_from_slice(&short(records.len()));
+    frame.extend_from_slice(&encode_length(records.len()));
     frame.extend_from_slice(&[0; 4]);
     for record in records {
-        frame.extend_from_slice(&short(record.len()));
+        frame.extend_from_slice(&encode_length(record.len()));
         frame.extend_from_slice(record);
     }
     let checksum = checksum(&frame[..FRAME_HEADER_BYTES], &frame[FRAME_HEADER_BYTES..]);
-    frame[20..24].copy_from_slice(&checksum.to_le_bytes());
+    frame[CHECKSUM_AT..FRAME_HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
     frame
 }
 
@@ -92,33 +98,33 @@ pub fn decode(bytes: &[u8]) -> Result<(Frame<'_>, usize), FrameError> {
     if checksum(&bytes[..FRAME_HEADER_BYTES], payload) != header.checksum {
         return Err(FrameError::Invalid("checksum"));
     }
-    Ok((Frame { first: header.first, records: split(payload, header.count)? }, length))
+    Ok((Frame { first: header.first, records: split_records(payload, header.count)? }, length))
 }
 
 /// Decodes the header.
 pub(super) fn decode_header(bytes: &[u8]) -> Result<Header, FrameError> {
     let (header, _) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>().ok_or(FrameError::Truncated)?;
-    if header[..4] != MAGIC {
+    if header[..MAGIC.len()] != MAGIC {
         return Err(FrameError::Invalid("beginning"));
     }
-    let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-    let payload_bytes = usize::try_from(word(4)).unwrap_or(usize::MAX);
-    let count = usize::try_from(word(16)).unwrap_or(usize::MAX);
+    let u32_at = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
+    let payload_bytes = usize::try_from(u32_at(PAYLOAD_BYTES_AT)).unwrap_or(usize::MAX);
+    let count = usize::try_from(u32_at(COUNT_AT)).unwrap_or(usize::MAX);
     if payload_bytes > FRAME_BYTES_MAX {
         return Err(FrameError::Invalid("length"));
     }
     if count == 0 || count > FRAME_RECORDS_MAX {
         return Err(FrameError::Invalid("number of records"));
     }
-    let first = u64::from(word(8)) | u64::from(word(12)) << 32;
+    let first = u64::from(u32_at(FIRST_AT)) | u64::from(u32_at(FIRST_AT + 4)) << 32;
     // The first command has number 1, and the number after the last one must fit in 64 bits.
     if first == 0 || first.checked_add(count as u64).is_none() {
         return Err(FrameError::Invalid("first number"));
     }
-    Ok(Header { payload_bytes, first, count, checksum: word(20) })
+    Ok(Header { payload_bytes, first, count, checksum: u32_at(CHECKSUM_AT) })
 }
 
-fn split(mut payload: &[u8], count: usize) -> Result<Vec<&[u8]>, FrameError> {
+fn split_records(mut payload: &[u8], count: usize) -> Result<Vec<&[u8]>, FrameError> {
     let mut records = Vec::with_capacity(count);
     for _ in 0..count {
         let (length, rest) = payload.split_first_chunk::<4>().ok_or(FrameError::Invalid("record length"))?;
@@ -132,12 +138,12 @@ fn split(mut payload: &[u8], count: usize) -> Result<Vec<&[u8]>, FrameError> {
 
 fn checksum(header: &[u8], payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&header[4..20]);
+    hasher.update(&header[PAYLOAD_BYTES_AT..CHECKSUM_AT]);
     hasher.update(payload);
     hasher.finalize()
 }
 
 /// Encodes a length inside a frame, which is always far below 4 GiB.
-fn short(length: usize) -> [u8; 4] {
+fn encode_length(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("lengths inside a frame are below FRAME_BYTES_MAX").to_le_bytes()
 }

@@ -25,15 +25,16 @@ impl Journal {
     }
 
     /// Opens a segment with a valid header; the newest one also for writing.
-    fn open_segment(&self, path: &Path, newest: bool) -> Result<Arc<dyn DiskFile>, JournalError> {
+    fn open_segment(&self, path: &Path, is_newest: bool) -> Result<Arc<dyn DiskFile>, JournalError> {
         let (_, header) = self.read_header(path)?;
         if let Err(error) = segment::decode_header(&header) {
             return Err(damaged(path, 0, &error.to_string()));
         }
-        let mode = if newest { OpenMode::ReadWrite } else { OpenMode::Read };
+        let mode = if is_newest { OpenMode::ReadWrite } else { OpenMode::Read };
         self.disk.open(path, mode).map_err(io_error("open"))
     }
 
+    /// Returns the size of the file and the bytes of its header, which may be incomplete.
     fn read_header(&self, path: &Path) -> Result<(u64, Vec<u8>), JournalError> {
         let file = self.disk.open(path, OpenMode::Read).map_err(io_error("read"))?;
         let size = file.stat().map_err(io_error("read"))?.size;
@@ -43,29 +44,31 @@ impl Journal {
         Ok((size, header))
     }
 
+    /// Passes every record after number `after` to `visit`, and opens the newest segment for appending.
     pub(super) fn replay<E: From<JournalError>>(
         &mut self,
         after: u64,
         visit: Visit<'_, E>,
     ) -> Result<Found, E> {
         let mut found = Found::default();
+        // Start with the segment that has the first wanted record.
         let Some(start) = self.segments.iter().rposition(|first| *first <= after + 1) else {
             return match self.segments.first() {
                 None => Ok(found),
-                Some(first) => Err(self.gap(after + 1, *first).into()),
+                Some(first) => Err(self.gap_error(after + 1, *first).into()),
             };
         };
         self.next = self.segments[start];
         for position in start..self.segments.len() {
             let first = self.segments[position];
             if first != self.next {
-                return Err(self.gap(self.next, first).into());
+                return Err(self.gap_error(self.next, first).into());
             }
-            let newest = position + 1 == self.segments.len();
-            self.replay_segment(first, newest, after, &mut found, visit)?;
+            let is_newest = position + 1 == self.segments.len();
+            self.replay_segment(first, is_newest, after, &mut found, visit)?;
         }
         if self.next <= after {
-            return Err(self.behind(after).into());
+            return Err(self.behind_tables_error(after).into());
         }
         Ok(found)
     }
@@ -73,38 +76,39 @@ impl Journal {
     fn replay_segment<E: From<JournalError>>(
         &mut self,
         first: u64,
-        newest: bool,
+        is_newest: bool,
         after: u64,
         found: &mut Found,
         visit: Visit<'_, E>,
     ) -> Result<(), E> {
         let path = self.path(first);
-        let file = self.open_segment(&path, newest)?;
+        let file = self.open_segment(&path, is_newest)?;
         let mut reader = SegmentReader::new(file.clone())?;
         let mut last_append = 0;
         loop {
             let offset = reader.offset();
-            let bad = match reader.next()? {
+            let frame_error = match reader.next()? {
                 Next::End => break,
                 Next::Frame(frame) if frame.first != self.next => {
                     return Err(damaged(&path, offset, "a frame is out of order").into());
                 }
                 Next::Frame(frame) => {
-                    found.replayed += self.hand_over(&frame, after, visit)?;
+                    found.replayed += self.visit_records(&frame, after, visit)?;
                     last_append = offset;
                     continue;
                 }
                 Next::Bad(error) => error,
             };
-            if !newest || reader.holds_a_later_frame()? {
-                return Err(damaged(&path, offset, &bad.to_string()).into());
+            // Only the very last frame may be invalid: a crash has interrupted its append, so cut it off.
+            if !is_newest || reader.holds_a_later_frame()? {
+                return Err(damaged(&path, offset, &frame_error.to_string()).into());
             }
             found.cut_bytes = reader.size() - offset;
             file.set_len(offset).map_err(io_error("cut"))?;
             break;
         }
-        if newest {
-            self.settle(&*file, last_append, reader.offset())?;
+        if is_newest {
+            self.rewrite_last_append(&*file, last_append, reader.offset())?;
             self.last = Some(LastSegment { file, end: reader.offset() });
         }
         Ok(())
@@ -115,7 +119,7 @@ impl Journal {
     /// If the process was killed or its sync failed, the last append can be read but may not be on the disk. It is
     /// written again, because after a failed sync the kernel considers its pages clean. Everything before it was
     /// synced.
-    fn settle(&mut self, file: &dyn DiskFile, start: u64, end: u64) -> Result<(), JournalError> {
+    fn rewrite_last_append(&mut self, file: &dyn DiskFile, start: u64, end: u64) -> Result<(), JournalError> {
         let mut bytes = vec![0; usize::try_from(end - start).unwrap_or(usize::MAX)];
         read_exact_at(file, &mut bytes, start).map_err(io_error("read"))?;
         write_all_at(file, &bytes, start).map_err(io_error("rewrite the end of"))?;
@@ -125,7 +129,7 @@ impl Journal {
     }
 
     /// Passes the frame's records with numbers above `after` to `visit`, and returns their count.
-    fn hand_over<E>(&mut self, frame: &Frame<'_>, after: u64, visit: Visit<'_, E>) -> Result<u64, E> {
+    fn visit_records<E>(&mut self, frame: &Frame<'_>, after: u64, visit: Visit<'_, E>) -> Result<u64, E> {
         let mut visited = 0;
         for record in &frame.records {
             if self.next > after {
@@ -137,7 +141,7 @@ impl Journal {
         Ok(visited)
     }
 
-    fn gap(&self, wanted: u64, found: u64) -> JournalError {
+    fn gap_error(&self, wanted: u64, found: u64) -> JournalError {
         JournalError::Damaged(format!(
             "the journal in {} lacks the commands {wanted} to {}: put its missing files back, or restore the ledger \
              from a backup",
@@ -146,7 +150,7 @@ impl Journal {
         ))
     }
 
-    fn behind(&self, after: u64) -> JournalError {
+    fn behind_tables_error(&self, after: u64) -> JournalError {
         JournalError::Damaged(format!(
             "the journal in {} ends with command {}, but the tables hold everything up to {after}: put its missing \
              files back, or move the directory away to continue from the tables alone",

@@ -18,6 +18,11 @@ const VERSION: u32 = 1;
 /// Bytes before the first frame.
 pub const SEGMENT_HEADER_BYTES: usize = 24;
 
+// Offsets of the fields of the header.
+const VERSION_AT: usize = 8;
+const FIRST_AT: usize = 12;
+const CHECKSUM_AT: usize = 20;
+
 /// Bytes that are read at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -25,11 +30,11 @@ const CHUNK_BYTES: usize = 1 << 20;
 #[must_use]
 pub fn encode_header(first: u64) -> [u8; SEGMENT_HEADER_BYTES] {
     let mut header = [0; SEGMENT_HEADER_BYTES];
-    header[..8].copy_from_slice(&MAGIC);
-    header[8..12].copy_from_slice(&VERSION.to_le_bytes());
-    header[12..20].copy_from_slice(&first.to_le_bytes());
-    let checksum = crc32fast::hash(&header[..20]);
-    header[20..].copy_from_slice(&checksum.to_le_bytes());
+    header[..VERSION_AT].copy_from_slice(&MAGIC);
+    header[VERSION_AT..FIRST_AT].copy_from_slice(&VERSION.to_le_bytes());
+    header[FIRST_AT..CHECKSUM_AT].copy_from_slice(&first.to_le_bytes());
+    let checksum = crc32fast::hash(&header[..CHECKSUM_AT]);
+    header[CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
     header
 }
 
@@ -39,14 +44,14 @@ pub fn encode_header(first: u64) -> [u8; SEGMENT_HEADER_BYTES] {
 /// If it is incomplete, damaged or of an unknown version.
 pub fn decode_header(bytes: &[u8]) -> Result<u64, FrameError> {
     let (header, _) = bytes.split_first_chunk::<SEGMENT_HEADER_BYTES>().ok_or(FrameError::Truncated)?;
-    let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-    if header[..8] != MAGIC || crc32fast::hash(&header[..20]) != word(20) {
+    let u32_at = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
+    if header[..VERSION_AT] != MAGIC || crc32fast::hash(&header[..CHECKSUM_AT]) != u32_at(CHECKSUM_AT) {
         return Err(FrameError::Invalid("segment header"));
     }
-    if word(8) != VERSION {
+    if u32_at(VERSION_AT) != VERSION {
         return Err(FrameError::Invalid("segment version: a later release wrote it"));
     }
-    Ok(u64::from(word(12)) | u64::from(word(16)) << 32)
+    Ok(u64::from(u32_at(FIRST_AT)) | u64::from(u32_at(FIRST_AT + 4)) << 32)
 }
 
 /// The file name of the segment that begins with this number.
@@ -122,29 +127,30 @@ impl SegmentReader {
 
     /// Whether there is a valid frame anywhere after the position of [`Next::Bad`].
     pub(super) fn holds_a_later_frame(&mut self) -> Result<bool, JournalError> {
-        let left = usize::try_from(self.size - self.offset).unwrap_or(usize::MAX);
+        let remaining = usize::try_from(self.size - self.offset).unwrap_or(usize::MAX);
         // Only the last append can be incomplete, and no append is longer than this.
-        if left > FRAME_HEADER_BYTES + FRAME_BYTES_MAX {
+        if remaining > FRAME_HEADER_BYTES + FRAME_BYTES_MAX {
             return Ok(true);
         }
-        self.fill(left)?;
+        self.fill(remaining)?;
         let bytes = &self.buffer[self.consumed..];
-        Ok((1..bytes.len())
-            .any(|at| bytes[at..].starts_with(&frame::MAGIC) && frame::decode(&bytes[at..]).is_ok()))
+        let is_frame_at =
+            |at: usize| bytes[at..].starts_with(&frame::MAGIC) && frame::decode(&bytes[at..]).is_ok();
+        Ok((1..bytes.len()).any(is_frame_at))
     }
 
     /// Fills the buffer with at least `wanted` bytes after `offset`, or with the rest of the file.
     fn fill(&mut self, wanted: usize) -> Result<(), JournalError> {
-        let held = self.buffer.len() - self.consumed;
-        let left = usize::try_from(self.size - self.offset).unwrap_or(usize::MAX);
-        if held >= wanted.min(left) {
+        let buffered = self.buffer.len() - self.consumed;
+        let remaining = usize::try_from(self.size - self.offset).unwrap_or(usize::MAX);
+        if buffered >= wanted.min(remaining) {
             return Ok(());
         }
         self.buffer.drain(..self.consumed);
         self.consumed = 0;
-        let target = wanted.max(CHUNK_BYTES).min(left);
+        let target = wanted.max(CHUNK_BYTES).min(remaining);
         self.buffer.resize(target, 0);
-        let from = self.offset + held as u64;
-        read_exact_at(&*self.file, &mut self.buffer[held..], from).map_err(io_error("read"))
+        let from = self.offset + buffered as u64;
+        read_exact_at(&*self.file, &mut self.buffer[buffered..], from).map_err(io_error("read"))
     }
 }

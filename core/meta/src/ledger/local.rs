@@ -5,7 +5,7 @@
 //! more tasks write checkpoints of the tables ([`Settings::checkpoint_every`]) and snapshots.
 
 mod batch;
-mod keeper;
+mod maintenance;
 pub(super) mod open;
 mod recovery;
 mod shared;
@@ -72,19 +72,19 @@ impl LocalLedger {
         directory: PathBuf,
         settings: Settings,
     ) -> Result<Arc<Self>, OpenError> {
-        let begun = runtime.clock.monotonic();
+        let started_at = runtime.clock.monotonic();
         let disk = runtime.disk.clone();
-        let place = directory.clone();
-        let chosen = settings.clone();
+        let task_directory = directory.clone();
+        let task_settings = settings.clone();
         let now_ms = runtime.clock.unix_ms();
         let opened = runtime
-            .blocking("ledger-open", move || open::open(&disk, &place, &chosen, now_ms))
+            .blocking("ledger-open", move || open::open(&disk, &task_directory, &task_settings, now_ms))
             .await
             .map_err(|error| OpenError::Io(error.to_string()))??;
         let replayed = opened.replayed;
         let snapshot_due = opened.snapshot_due;
         let mut shared = Shared::new(runtime.clone(), settings, directory, opened);
-        let took = runtime.clock.monotonic().saturating_sub(begun);
+        let took = runtime.clock.monotonic().saturating_sub(started_at);
         shared.counters.open_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).into();
         let shared = Arc::new(shared);
         if replayed > 0 {
@@ -93,8 +93,8 @@ impl LocalLedger {
         let (queue, requests) = mpsc::channel(QUEUE_COMMANDS_MAX);
         let (ended, ending) = shutdown();
         runtime.spawn("ledger-writer", batch::run(shared.clone(), requests));
-        runtime.spawn("ledger-checkpoints", keeper::checkpoints(shared.clone(), ending.clone()));
-        runtime.spawn("ledger-snapshots", keeper::snapshots(shared.clone(), ending, snapshot_due));
+        runtime.spawn("ledger-checkpoints", maintenance::checkpoints(shared.clone(), ending.clone()));
+        runtime.spawn("ledger-snapshots", maintenance::snapshots(shared.clone(), ending, snapshot_due));
         Ok(Arc::new(Self { shared, queue, ended }))
     }
 
@@ -149,8 +149,8 @@ impl Ledger for LocalLedger {
         let permit = permit.map_err(|_| LedgerError::Stopped)?;
         let (reply, answer) = oneshot::channel();
         let submission = Submission { time_ms, command, record, reply, permit };
-        self.queue.send(Request::Submit(Box::new(submission))).await.map_err(|_| self.shared.end())?;
-        answer.await.map_err(|_| self.shared.end())?
+        self.queue.send(Request::Submit(Box::new(submission))).await.map_err(|_| self.shared.end_reason())?;
+        answer.await.map_err(|_| self.shared.end_reason())?
     }
 
     fn check(&self) -> Result<(), LedgerError> {
@@ -171,7 +171,7 @@ impl Ledger for LocalLedger {
     async fn events(&self, after: u64, limit: usize) -> Result<Vec<(u64, Event)>, LedgerError> {
         let view = self.view()?;
         let read = self.shared.runtime.blocking("ledger-events", move || view.events(after, limit)).await;
-        read.map_err(|_| self.shared.end())?
+        read.map_err(|_| self.shared.end_reason())?
     }
 
     async fn stop(&self) -> Result<(), LedgerError> {
@@ -182,7 +182,7 @@ impl Ledger for LocalLedger {
         {
             return stopped;
         }
-        match self.shared.end() {
+        match self.shared.end_reason() {
             LedgerError::Stopped => Ok(()),
             error => Err(error),
         }

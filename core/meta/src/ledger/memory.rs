@@ -88,7 +88,10 @@ impl Ledger for MemoryLedger {
         if state.stopped {
             return Err(LedgerError::Stopped);
         }
-        state.refusing.clone().map_or(Ok(()), Err)
+        match &state.refusing {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     fn view(&self) -> Result<View, LedgerError> {

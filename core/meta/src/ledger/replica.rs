@@ -98,8 +98,16 @@ impl Replica {
     ) -> Result<Self, TableError> {
         let view = View::new(tables.read()?)?;
         let applied = watch::Sender::new(view.index());
-        let (changing, failure) = Default::default();
-        Ok(Self { runtime, directory, settings, tables, view: RwLock::new(view), applied, changing, failure })
+        Ok(Self {
+            runtime,
+            directory,
+            settings,
+            tables,
+            view: RwLock::new(view),
+            applied,
+            changing: Mutex::default(),
+            failure: Mutex::default(),
+        })
     }
 
     /// The `progress` that was last passed to [`Replica::apply`]; `None` in tables that no cluster has changed.
@@ -135,11 +143,11 @@ impl Replica {
     }
 
     fn change(&self, change: Change) -> Result<Vec<Applied>, LedgerError> {
-        let mut unsaved = self.recovered()?;
-        let applied = unsaved.note(change.write(&self.tables))?;
+        let mut unsaved = self.lock_and_recover()?;
+        let applied = unsaved.track_full_disk(change.write(&self.tables))?;
         unsaved.changes.push(change);
         // Report any error as `Failed`, not `Full`: the change is applied, so the caller must not repeat it.
-        self.show().map_err(|error| LedgerError::Failed(error.to_string()))?;
+        self.publish_view().map_err(|error| LedgerError::Failed(error.to_string()))?;
         Ok(applied)
     }
 
@@ -148,7 +156,7 @@ impl Replica {
     /// # Errors
     /// As [`Replica::apply`].
     pub fn clear(&self) -> Result<(), LedgerError> {
-        let mut unsaved = self.recovered()?;
+        let mut unsaved = self.lock_and_recover()?;
         self.tables.write(&mut |tables| {
             for table in Table::ALL.into_iter().filter(|table| !matches!(table, Table::Meta | Table::Orphans))
             {
@@ -160,7 +168,7 @@ impl Replica {
             Ok(())
         })?;
         unsaved.checkpoint(&self.tables)?;
-        Ok(self.show()?)
+        Ok(self.publish_view()?)
     }
 
     /// Makes everything durable that was applied.
@@ -168,10 +176,10 @@ impl Replica {
     /// # Errors
     /// As [`Replica::apply`].
     pub fn checkpoint(&self) -> Result<(), LedgerError> {
-        let done = self.recovered().and_then(|mut unsaved| unsaved.checkpoint(&self.tables));
-        let failure = done.as_ref().err().filter(|error| !matches!(error, TableError::Full));
+        let result = self.lock_and_recover().and_then(|mut unsaved| unsaved.checkpoint(&self.tables));
+        let failure = result.as_ref().err().filter(|error| !matches!(error, TableError::Full));
         *self.failure.lock() = failure.map(ToString::to_string);
-        Ok(done?)
+        Ok(result?)
     }
 
     /// Deletes the events of old commands.
@@ -180,15 +188,15 @@ impl Replica {
     /// As [`Replica::apply`].
     pub fn trim_events(&self) -> Result<(), LedgerError> {
         let first = self.view().index().saturating_sub(EVENTS_KEPT);
-        let kept = {
-            let _alone = self.recovered()?;
+        let oldest_stored = {
+            let _guard = self.lock_and_recover()?;
             rows::meta_integer(&*self.tables.read()?, meta::EVENTS_FROM)?.unwrap_or(1)
         };
-        let mut more = first > kept;
-        while more {
-            let mut unsaved = self.recovered()?;
-            unsaved.note(self.tables.write(&mut |tables| {
-                more = trim_events(tables, first, RANGE_ROWS_MAX)?;
+        let mut has_more = first > oldest_stored;
+        while has_more {
+            let mut unsaved = self.lock_and_recover()?;
+            unsaved.track_full_disk(self.tables.write(&mut |tables| {
+                has_more = trim_events(tables, first, RANGE_ROWS_MAX)?;
                 Ok(())
             }))?;
         }
@@ -208,14 +216,16 @@ impl Replica {
     /// # Errors
     /// [`SnapshotError::Damaged`] if the snapshot cannot be used; nothing was changed then.
     pub fn install(&self, directory: &Path, index: u64, progress: &[u8]) -> Result<(), SnapshotError> {
-        let mut unsaved = self.recovered()?;
+        let mut unsaved = self.lock_and_recover()?;
         let disk = &self.runtime.disk;
         let unfinished = self.directory.join(TABLES_UNFINISHED);
-        let place = self.directory.join(TABLES);
+        let tables_path = self.directory.join(TABLES);
         let io = |doing, path: &Path| {
             let path = path.to_owned();
             move |error| SnapshotError::Io { doing, path, error }
         };
+
+        // Build the new tables in another file, so that a failure leaves the old ones in use.
         remove_durable(&**disk, &unfinished).map_err(io("prepare for", &unfinished))?;
         let fresh = RedbTables::open(&**disk, &unfinished, self.settings.cache_bytes)?;
         let job = self.runtime.job(Self::INSTALL_JOB);
@@ -223,11 +233,13 @@ impl Replica {
         self.keep_own_files(&fresh, &job)?;
         fresh.write(&mut |tables| tables.put(Table::Meta, meta::PROGRESS, progress))?;
         fresh.close()?;
-        rename_durable(&**disk, &unfinished, &place).map_err(io("keep the tables of", &place))?;
-        let fresh = self.tables.reopen(&**disk, &place, self.settings.cache_bytes)?;
+
+        // Switch to the new tables.
+        rename_durable(&**disk, &unfinished, &tables_path).map_err(io("keep the tables of", &tables_path))?;
+        let fresh = self.tables.reopen(&**disk, &tables_path, self.settings.cache_bytes)?;
         self.tables.replace(&fresh);
         *unsaved = Unsaved::default();
-        Ok(self.show()?)
+        Ok(self.publish_view()?)
     }
 
     /// Lists this node's blob files as orphans in `fresh`, unless `fresh` links them.
@@ -291,25 +303,26 @@ impl Replica {
     /// # Errors
     /// As [`Replica::checkpoint`].
     pub fn close(&self) -> Result<(), LedgerError> {
-        // Reset the failure flag, so that `recovered` does not reopen the closed tables.
+        // Reset the failure flag, so that `lock_and_recover` does not reopen the closed tables.
         let mut unsaved = self.changing.lock();
         *unsaved = Unsaved::default();
         Ok(self.tables.close()?)
     }
 
     /// Locks the tables. After a full disk, reopens them first, and fails until a checkpoint fits on the disk.
-    fn recovered(&self) -> Result<MutexGuard<'_, Unsaved>, TableError> {
+    fn lock_and_recover(&self) -> Result<MutexGuard<'_, Unsaved>, TableError> {
         let mut unsaved = self.changing.lock();
         if unsaved.has_failed {
+            // The ballast is disk space that was set aside for this situation.
             self.runtime.budget.release_ballast();
             // Reopen only tables that have failed: working tables would write into the file when they are dropped.
             if self.tables.write(&mut |_| Ok(())).is_err() {
                 let disk = &*self.runtime.disk;
-                let place = self.directory.join(TABLES);
-                let fresh = self.tables.reopen(disk, &place, self.settings.cache_bytes)?;
+                let tables_path = self.directory.join(TABLES);
+                let fresh = self.tables.reopen(disk, &tables_path, self.settings.cache_bytes)?;
                 unsaved.replay(&fresh)?;
                 self.tables.replace(&fresh);
-                self.show()?;
+                self.publish_view()?;
             }
             unsaved.checkpoint(&self.tables)?;
             tracing::info!("the disk has room again: the tables take the changes of the cluster");
@@ -317,7 +330,8 @@ impl Replica {
         Ok(unsaved)
     }
 
-    fn show(&self) -> Result<(), TableError> {
+    /// Makes the current tables visible to readers.
+    fn publish_view(&self) -> Result<(), TableError> {
         let view = View::new(self.tables.read()?)?;
         let index = view.index();
         *self.view.write() = view;

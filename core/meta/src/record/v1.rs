@@ -34,6 +34,10 @@ const MATCH_ONE_OF: u8 = 4;
 const IMMUTABLE_TAGS: u8 = 1;
 const REQUIRE_REFERENCES: u8 = 2;
 
+/// The bits of the byte that describes a reference.
+const REFERENCE_TO_MANIFEST: u8 = 1;
+const REFERENCE_FOREIGN: u8 = 2;
+
 /// The maximum size of a record without the bytes of the manifest: names, digests and lengths.
 const OVERHEAD_BYTES: usize = 1_024;
 
@@ -175,7 +179,8 @@ pub(super) fn write_put(writer: &mut FieldWriter, put: &PutManifest) {
     }
     write_condition(writer, put.only_if.as_ref());
     let immutable = if put.immutable_tags { IMMUTABLE_TAGS } else { 0 };
-    writer.byte(immutable | if put.require_references { REQUIRE_REFERENCES } else { 0 });
+    let require_references = if put.require_references { REQUIRE_REFERENCES } else { 0 };
+    writer.byte(immutable | require_references);
 }
 
 fn write_condition(writer: &mut FieldWriter, condition: Option<&TagCondition>) {
@@ -240,9 +245,10 @@ pub(crate) fn write_facts(writer: &mut FieldWriter, facts: &ManifestFacts) {
         writer.digest(&reference.digest);
         let kind = match reference.kind {
             ReferenceKind::Blob => 0,
-            ReferenceKind::Manifest => 1,
+            ReferenceKind::Manifest => REFERENCE_TO_MANIFEST,
         };
-        writer.byte(kind | u8::from(reference.foreign) << 1);
+        let foreign = if reference.foreign { REFERENCE_FOREIGN } else { 0 };
+        writer.byte(kind | foreign);
         writer.integer(reference.size);
     }
     writer.optional(facts.subject.as_ref(), FieldWriter::digest);
@@ -263,13 +269,13 @@ pub(crate) fn read_facts(reader: &mut FieldReader<'_>) -> Result<ManifestFacts, 
 fn read_reference(reader: &mut FieldReader<'_>) -> Result<ReferenceFact, RecordError> {
     let digest = reader.digest()?;
     let bits = reader.byte()?;
-    if bits > 3 {
+    if bits & !(REFERENCE_TO_MANIFEST | REFERENCE_FOREIGN) != 0 {
         return Err(RecordError::Invalid("reference"));
     }
     Ok(ReferenceFact {
         digest,
-        kind: if bits & 1 == 0 { ReferenceKind::Blob } else { ReferenceKind::Manifest },
-        foreign: bits & 2 != 0,
+        kind: if bits & REFERENCE_TO_MANIFEST == 0 { ReferenceKind::Blob } else { ReferenceKind::Manifest },
+        foreign: bits & REFERENCE_FOREIGN != 0,
         size: reader.integer()?,
     })
 }

@@ -112,6 +112,7 @@ pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
 
 /// The tag or digest at the end of a key of [`Table::Changes`](crate::tables::Table::Changes).
 pub(crate) fn name(bytes: &[u8]) -> Result<Reference, TableError> {
+    // A digest begins with the code of its algorithm, which is not a printable character.
     if bytes.first().is_some_and(|first| *first < b' ') {
         Ok(Reference::Digest(super::decode_digest(bytes)?))
     } else {

@@ -78,8 +78,8 @@ pub(crate) fn key(repository: &RepositoryName, class: &str, name: &str, version:
 }
 
 /// The name and the version in a key, without its prefix.
-pub(crate) fn split(place: &[u8]) -> Result<(String, String), TableError> {
-    let text = super::text(place)?;
+pub(crate) fn split(key_suffix: &[u8]) -> Result<(String, String), TableError> {
+    let text = super::text(key_suffix)?;
     let (name, version) = text.split_once('\0').ok_or(RecordError::Invalid("object"))?;
     Ok((name.to_owned(), version.to_owned()))
 }

@@ -38,12 +38,16 @@ pub(crate) fn read_revisions(tables: &dyn TableRead) -> Result<(u64, String), Ta
     let row = tables.get(Table::Accounts, RowKind::Revisions.prefix().as_bytes())?.unwrap_or_default();
     let row = rows::text(&row)?;
     // If the row is missing or outdated, the overall revision takes the place of `UNKNOWN`.
-    let rest = row.split_once(' ').filter(|(first, _)| *first == all).map_or(all.as_str(), |(_, rest)| rest);
+    let rest = match row.split_once(' ') {
+        Some((stored_all, rest)) if stored_all == all => rest,
+        _ => all.as_str(),
+    };
     let (unknown, words) = rest.split_once(' ').unwrap_or((rest, ""));
     let unknown = unknown.parse().map_err(|_| RecordError::Invalid("revision of rows"))?;
     Ok((unknown, words.to_owned()))
 }
 
+/// Parses the `PREFIX=NUMBER` words, and skips invalid ones.
 pub(crate) fn revisions_in(words: &str) -> impl Iterator<Item = (&str, u64)> {
     let pairs = words.split(' ').filter_map(|word| word.rsplit_once('='));
     pairs.filter_map(|(prefix, revision)| Some((prefix, revision.parse().ok()?)))

@@ -30,7 +30,14 @@ struct Snapshot([Arc<Map>; Table::ALL.len()]);
 /// Writes in place and remembers how to undo it.
 struct Writer<'a> {
     maps: &'a mut Snapshot,
-    undo: Vec<(Table, Bytes, Option<Bytes>)>,
+    undo: Vec<Undo>,
+}
+
+/// The value that a key had before a write; `None` if it did not exist.
+struct Undo {
+    table: Table,
+    key: Bytes,
+    before: Option<Bytes>,
 }
 
 impl MemoryTables {
@@ -40,7 +47,7 @@ impl MemoryTables {
         Self::default()
     }
 
-    fn open(&self) -> Result<MutexGuard<'_, State>, TableError> {
+    fn lock_if_open(&self) -> Result<MutexGuard<'_, State>, TableError> {
         let state = self.state.lock();
         if state.closed { Err(TableError::Closed) } else { Ok(state) }
     }
@@ -48,21 +55,21 @@ impl MemoryTables {
 
 impl Tables for MemoryTables {
     fn read(&self) -> Result<Arc<dyn TableRead + Send + Sync>, TableError> {
-        Ok(Arc::new(self.open()?.maps.clone()))
+        Ok(Arc::new(self.lock_if_open()?.maps.clone()))
     }
 
     fn write(&self, work: Work<'_>) -> Result<(), TableError> {
-        let mut state = self.open()?;
+        let mut state = self.lock_if_open()?;
         let mut writer = Writer { maps: &mut state.maps, undo: Vec::new() };
-        let done = work(&mut writer);
-        if done.is_err() {
+        let result = work(&mut writer);
+        if result.is_err() {
             writer.roll_back();
         }
-        done
+        result
     }
 
     fn checkpoint(&self) -> Result<(), TableError> {
-        self.open().map(drop)
+        self.lock_if_open().map(drop)
     }
 
     fn close(&self) -> Result<(), TableError> {
@@ -101,9 +108,9 @@ impl Writer<'_> {
     }
 
     fn roll_back(&mut self) {
-        for (table, key, value) in std::mem::take(&mut self.undo).into_iter().rev() {
+        for Undo { table, key, before } in std::mem::take(&mut self.undo).into_iter().rev() {
             let map = self.map(table);
-            match value {
+            match before {
                 Some(value) => map.insert(key, value),
                 None => map.remove(&key),
             };
@@ -131,13 +138,13 @@ impl TableWrite for Writer<'_> {
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), TableError> {
         let key = Bytes::copy_from_slice(key);
         let before = self.map(table).insert(key.clone(), Bytes::copy_from_slice(value));
-        self.undo.push((table, key, before));
+        self.undo.push(Undo { table, key, before });
         Ok(())
     }
 
     fn delete(&mut self, table: Table, key: &[u8]) -> Result<bool, TableError> {
         let Some((key, before)) = self.map(table).remove_entry(key) else { return Ok(false) };
-        self.undo.push((table, key, Some(before)));
+        self.undo.push(Undo { table, key, before: Some(before) });
         Ok(true)
     }
 }

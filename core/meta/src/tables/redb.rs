@@ -123,9 +123,9 @@ impl RedbTables {
             .map(|table| transaction.open_table(definition(*table)).map_err(table_error))
             .collect::<Result<_, _>>()?;
         let mut writer = Writer(tables);
-        let done = work(&mut writer);
+        let result = work(&mut writer);
         drop(writer);
-        match done {
+        match result {
             Ok(()) => transaction.commit().map_err(commit_error),
             Err(error) => {
                 transaction.abort().map_err(storage_error)?;
@@ -146,17 +146,20 @@ impl Tables for RedbTables {
 
     fn checkpoint(&self) -> Result<(), TableError> {
         let database = self.database.read();
-        let mut transaction = (database.as_ref().ok_or(TableError::Closed)?.begin_write())
-            .map_err(|error| full_or(&self.full)(begin_error(error)))?;
+        let mut transaction = database
+            .as_ref()
+            .ok_or(TableError::Closed)?
+            .begin_write()
+            .map_err(begin_error)
+            .map_err(full_or(&self.full))?;
         transaction.set_quick_repair(true);
-        transaction.commit().map_err(|error| full_or(&self.full)(commit_error(error)))
+        transaction.commit().map_err(commit_error).map_err(full_or(&self.full))
     }
 
     fn close(&self) -> Result<(), TableError> {
         let taken = self.database.write().take();
-        let closed =
-            taken.map_or(Ok(()), |database| database.close().map_err(|error| database_error(&error)));
-        closed.map_err(full_or(&self.full))
+        let Some(database) = taken else { return Ok(()) };
+        database.close().map_err(|error| database_error(&error)).map_err(full_or(&self.full))
     }
 }
 
@@ -242,12 +245,12 @@ impl std::fmt::Debug for DiskBackend {
 
 impl DiskBackend {
     /// Remembers whether a change failed because the disk was full.
-    fn changed(&self, done: io::Result<()>) -> io::Result<()> {
-        let full = |error: &io::Error| {
+    fn track_full_disk(&self, result: io::Result<()>) -> io::Result<()> {
+        let is_full = |error: &io::Error| {
             matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
         };
-        self.full.store(done.as_ref().is_err_and(full), Ordering::Relaxed);
-        done
+        self.full.store(result.as_ref().is_err_and(is_full), Ordering::Relaxed);
+        result
     }
 }
 
@@ -261,15 +264,15 @@ impl StorageBackend for DiskBackend {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.changed(self.file.set_len(len))
+        self.track_full_disk(self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.changed(self.file.sync_data())
+        self.track_full_disk(self.file.sync_data())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.changed(write_all_at(&*self.file, data, offset))
+        self.track_full_disk(write_all_at(&*self.file, data, offset))
     }
 }
 

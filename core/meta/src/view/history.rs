@@ -16,18 +16,19 @@ impl View {
     ) -> Result<Vec<EarlierTarget>, LedgerError> {
         let prefix = of_tag(repository, tag);
         let mut targets = Vec::new();
-        let read = |(key, since_ms): &(String, String)| {
+        let parse_row = |(key, since_ms): &(String, String)| {
             let (order, digest) = key[prefix.len()..].split_once(' ')?;
             Some(EarlierTarget {
                 digest: digest.parse().ok()?,
                 since_ms: since_ms.parse().ok().filter(|since_ms| *since_ms > 0),
+                // The key has the time with inverted bits, so that the latest entry sorts first.
                 until_ms: !u64::from_str_radix(order, 16).ok()?,
             })
         };
         let mut after = None;
         while targets.len() < limit {
             let page = self.accounts(&prefix, after.as_deref(), limit - targets.len())?;
-            for target in page.iter().filter_map(read) {
+            for target in page.iter().filter_map(parse_row) {
                 // Skip a manifest that is gone: it may be in the bin, and earlier releases leave its history rows
                 // behind.
                 if self.manifest_head(repository, &target.digest)?.is_some() {

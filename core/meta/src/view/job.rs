@@ -8,7 +8,7 @@ use dockless_runtime::Job;
 use super::View;
 use crate::tables::{Row, Table, TableError, TableRead};
 
-struct Reporting {
+struct JobTables {
     tables: Arc<dyn TableRead + Send + Sync>,
     job: Job,
 }
@@ -17,12 +17,12 @@ impl View {
     /// A copy of this view whose range scans count as the progress of `job`, and fail once the job is cancelled.
     #[must_use]
     pub fn for_job(&self, job: &Job) -> Self {
-        let tables = Arc::new(Reporting { tables: self.tables.clone(), job: job.clone() });
+        let tables = Arc::new(JobTables { tables: self.tables.clone(), job: job.clone() });
         Self { tables, index: self.index }
     }
 }
 
-impl TableRead for Reporting {
+impl TableRead for JobTables {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
         self.tables.get(table, key)
     }

@@ -16,10 +16,10 @@ impl View {
     /// A number that changes whenever [`Command::ChangeAccounts`](crate::Command::ChangeAccounts) changes a row of
     /// these kinds. It is the number of a command after which no such row has changed.
     pub fn revision(&self, kinds: &[RowKind]) -> Result<u64, LedgerError> {
-        let (unknown, words) = read_revisions(self.tables())?;
-        let own =
+        let (any_kind_revision, words) = read_revisions(self.tables())?;
+        let of_kinds =
             revisions_in(&words).filter(|(prefix, _)| kinds.iter().any(|kind| kind.prefix() == *prefix));
-        Ok(own.map(|(_, revision)| revision).fold(unknown, u64::max))
+        Ok(of_kinds.map(|(_, revision)| revision).fold(any_kind_revision, u64::max))
     }
 
     /// The value of one row.

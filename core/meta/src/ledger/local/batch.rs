@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::keeper;
+use super::maintenance;
 use super::shared::{Shared, State};
 use crate::apply::apply_batch;
 use crate::command::{Command, JournalEntry};
@@ -40,10 +40,10 @@ pub(super) struct Submission {
 
 /// Runs until the ledger is stopped or dropped.
 pub(super) async fn run(shared: Arc<Shared>, mut requests: mpsc::Receiver<Request>) {
-    let mut stopping = None;
-    while stopping.is_none() {
+    let mut stop_reply = None;
+    while stop_reply.is_none() {
         let Some(first) = requests.recv().await else { return };
-        let batch = gather(first, &mut requests, &mut stopping);
+        let batch = collect_batch(first, &mut requests, &mut stop_reply);
         if batch.is_empty() {
             continue;
         }
@@ -57,18 +57,18 @@ pub(super) async fn run(shared: Arc<Shared>, mut requests: mpsc::Receiver<Reques
     let stopped = shared.runtime.blocking("ledger-stop", move || stop(&worker)).await;
     // New callers find the queue closed and read the reason from the state.
     drop(requests);
-    if let Some(reply) = stopping {
+    if let Some(reply) = stop_reply {
         let stopped = stopped
             .unwrap_or_else(|_| Err(shared.fail("the task that closes the ledger ended unexpectedly")));
         let _ = reply.send(stopped);
     }
 }
 
-/// Takes waiting commands, up to the limits of a batch.
-fn gather(
+/// Takes waiting commands, up to the limits of a batch. A request to stop ends the batch, and sets `stop_reply`.
+fn collect_batch(
     first: Request,
     requests: &mut mpsc::Receiver<Request>,
-    stopping: &mut Option<oneshot::Sender<Result<(), LedgerError>>>,
+    stop_reply: &mut Option<oneshot::Sender<Result<(), LedgerError>>>,
 ) -> Vec<Submission> {
     let mut batch = Vec::new();
     let mut bytes = 0;
@@ -80,34 +80,37 @@ fn gather(
                 batch.push(*submission);
             }
             Request::Stop(reply) => {
-                *stopping = Some(reply);
+                *stop_reply = Some(reply);
                 break;
             }
         }
-        let full = batch.len() == BATCH_COMMANDS_MAX || bytes >= BATCH_BYTES;
-        next = if full { None } else { requests.try_recv().ok() };
+        let is_full = batch.len() == BATCH_COMMANDS_MAX || bytes >= BATCH_BYTES;
+        next = if is_full { None } else { requests.try_recv().ok() };
     }
     batch
 }
 
 /// Writes and applies a batch, then answers its callers. Blocks.
 fn commit(shared: &Shared, mut batch: Vec<Submission>) {
-    let _alone = shared.changing.lock();
+    let _guard = shared.changing.lock();
     if let Err(error) = shared.check() {
         return answer_all(batch, &error);
     }
     if shared.is_nearly_full() {
-        let (kept, refused) = batch.into_iter().partition(|submission| submission.command.is_removal());
+        let (removals, refused) = batch.into_iter().partition(|submission| submission.command.is_removal());
         answer_all(refused, &LedgerError::Full);
-        batch = kept;
+        batch = removals;
         if !batch.is_empty() {
+            // The ballast is disk space that was set aside so that removals can still be written.
             shared.runtime.budget.release_ballast();
         }
     }
+
     let mut entries = Vec::new();
     let mut records = Vec::new();
     let mut waiting = Vec::new();
     for Submission { time_ms, command, record, reply, permit } in batch {
+        // The entry gets its number when it is appended to the journal.
         entries.push(JournalEntry { index: 0, time_ms, command });
         records.push(record);
         waiting.push((reply, permit));
@@ -116,12 +119,12 @@ fn commit(shared: &Shared, mut batch: Vec<Submission>) {
     // The permits are released only here, so the commands count towards the queue's limit until they are answered.
     match answers {
         Ok(applied) => {
-            for ((reply, _room), applied) in waiting.into_iter().zip(applied) {
+            for ((reply, _permit), applied) in waiting.into_iter().zip(applied) {
                 let _ = reply.send(Ok(applied));
             }
         }
         Err(error) => {
-            for (reply, _room) in waiting {
+            for (reply, _permit) in waiting {
                 let _ = reply.send(Err(error.clone()));
             }
         }
@@ -157,28 +160,29 @@ fn journal_and_apply(
             error => shared.fail(&error.to_string()),
         })?;
     }
-    let applied = apply_and_show(shared, entries).map_err(|error| match error {
+    let applied = apply_and_publish(shared, entries).map_err(|error| match error {
         TableError::Full => {
             shared.suspend();
             LedgerError::Delayed
         }
         error => shared.fail(&format!("cannot apply the journal to the tables: {error}")),
     })?;
-    count(shared, &applied, records);
+    record_batch(shared, &applied, records);
     Ok(applied)
 }
 
-fn apply_and_show(shared: &Shared, entries: &[JournalEntry]) -> Result<Vec<Applied>, TableError> {
+fn apply_and_publish(shared: &Shared, entries: &[JournalEntry]) -> Result<Vec<Applied>, TableError> {
     let mut applied = Vec::new();
     shared.tables.write(&mut |tables| {
         applied = apply_batch(tables, entries)?;
         Ok(())
     })?;
-    shared.show()?;
+    shared.publish_view()?;
     Ok(applied)
 }
 
-fn count(shared: &Shared, applied: &[Applied], records: &[Vec<u8>]) {
+/// Updates the counters, and wakes the task that writes checkpoints.
+fn record_batch(shared: &Shared, applied: &[Applied], records: &[Vec<u8>]) {
     let rejected = applied.iter().filter(|applied| applied.outcome.is_err()).count();
     let counters = &shared.counters;
     counters.commands.fetch_add(applied.len() as u64, Ordering::Relaxed);
@@ -187,7 +191,7 @@ fn count(shared: &Shared, applied: &[Applied], records: &[Vec<u8>]) {
     let bytes: u64 = records.iter().map(|record| record.len() as u64).sum();
     let before = shared.uncheckpointed.fetch_add(bytes, Ordering::Relaxed);
     if before + bytes >= shared.settings.checkpoint_bytes {
-        shared.heavy.notify_one();
+        shared.checkpoint_due.notify_one();
     }
     shared.changed.notify_one();
 }
@@ -196,21 +200,19 @@ fn count(shared: &Shared, applied: &[Applied], records: &[Vec<u8>]) {
 fn stop(shared: &Shared) -> Result<(), LedgerError> {
     if let Err(error) = shared.check() {
         // Waits for a running recovery and prevents another one.
-        let _alone = shared.changing.lock();
+        let _guard = shared.changing.lock();
         let mut state = shared.state.lock();
         if matches!(*state, State::Full) {
             *state = State::Stopped;
         }
         return Err(error);
     }
-    let kept = keeper::last_snapshot(shared);
+    let snapshot_result = maintenance::last_snapshot(shared);
     *shared.state.lock() = State::Stopped;
-    let closed = match shared.handed_over.load(Ordering::Relaxed) {
-        true => shared.tables.checkpoint(),
-        false => shared.tables.close(),
-    };
+    let is_handed_over = shared.handed_over.load(Ordering::Relaxed);
+    let closed = if is_handed_over { shared.tables.checkpoint() } else { shared.tables.close() };
     // Without the snapshot nothing is lost; the journal is only kept for longer.
-    if let Err(error) = kept {
+    if let Err(error) = snapshot_result {
         tracing::warn!(%error, "cannot write a snapshot of the ledger at shutdown; the journal has all changes");
     }
     closed.map_err(|error| LedgerError::Failed(format!("the last checkpoint: {error}")))

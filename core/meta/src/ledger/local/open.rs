@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use dockless_runtime::disk::{Disk, create_dir_durable, remove_durable, rename_durable};
 
+use super::maintenance::UNSAVED_COMMANDS_MAX;
 use super::shared::{Opened, SNAPSHOTS};
 use crate::apply::apply_batch;
 use crate::apply::upgrade::Upgrade;
@@ -49,12 +50,12 @@ pub(super) fn open(
     now_ms: u64,
 ) -> Result<Opened, OpenError> {
     create_dir_durable(&**disk, directory).map_err(|error| io_error("make its directory", &error))?;
-    let place = Place { disk, directory, settings };
+    let files = LedgerFiles { disk, directory, settings };
     let journal_directory = directory.join(JOURNAL);
-    let first = journal::first_kept(&**disk, &journal_directory)?;
-    let (tables, applied) = match place.existing(first)? {
+    let journal_start = journal::first_kept(&**disk, &journal_directory)?;
+    let (tables, applied) = match files.existing_tables(journal_start)? {
         Some(found) => found,
-        None => place.rebuild(first)?,
+        None => files.rebuild(journal_start)?,
     };
     upgrade(&tables, now_ms)?;
     let mut replay = Replay::new(&tables);
@@ -63,26 +64,28 @@ pub(super) fn open(
         &journal_directory,
         settings.segment_bytes,
         applied,
-        &mut |index, record| replay.take(index, record),
+        &mut |index, record| replay.push(index, record),
     )?;
     replay.apply()?;
     if found.cut_bytes > 0 {
         tracing::info!(bytes = found.cut_bytes, "truncated an incomplete write at the end of the journal");
     }
     let view = View::new(tables.read()?)?;
-    let newest = snapshot::list(&**disk, &directory.join(SNAPSHOTS))?.last().copied().unwrap_or(0);
-    let snapshot_due =
-        journal.first() > newest + 1 || view.index() > newest + super::keeper::UNSAVED_COMMANDS_MAX;
+    let newest_snapshot = snapshot::list(&**disk, &directory.join(SNAPSHOTS))?.last().copied().unwrap_or(0);
+    let has_gap_after_snapshot = journal.first() > newest_snapshot + 1;
+    let snapshot_due = has_gap_after_snapshot || view.index() > newest_snapshot + UNSAVED_COMMANDS_MAX;
     Ok(Opened { journal, tables, view, replayed: found.replayed, snapshot_due })
 }
 
-struct Place<'a> {
+/// The files in the directory of a ledger. `journal_start` is the number of the first command that the journal still
+/// has; `None` if there is no journal.
+struct LedgerFiles<'a> {
     disk: &'a Arc<dyn Disk>,
     directory: &'a Path,
     settings: &'a Settings,
 }
 
-impl Place<'_> {
+impl LedgerFiles<'_> {
     fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -92,7 +95,7 @@ impl Place<'_> {
     }
 
     /// The existing tables and the number of their last command, if the journal continues from there.
-    fn existing(&self, first: Option<u64>) -> Result<Option<(RedbTables, u64)>, OpenError> {
+    fn existing_tables(&self, journal_start: Option<u64>) -> Result<Option<(RedbTables, u64)>, OpenError> {
         match self.disk.stat(&self.path(TABLES)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(io_error("read its tables", &error)),
@@ -104,19 +107,21 @@ impl Place<'_> {
             Ok(tables) => {
                 let format = rows::meta_integer(&*tables.read()?, meta::FORMAT)?;
                 let applied = rows::meta_integer(&*tables.read()?, meta::APPLIED)?.unwrap_or(0);
-                let known = matches!(format, Some(rows::FORMAT | rows::FORMAT_WITHOUT_UNUSED));
-                if known && first.is_none_or(|first| first <= applied + 1) {
+                let is_known_format = matches!(format, Some(rows::FORMAT | rows::FORMAT_WITHOUT_UNUSED));
+                if is_known_format && journal_continues(journal_start, applied) {
                     return Ok(Some((tables, applied)));
                 }
                 tables.close()?;
-                format!("layout {format:?}, last command {applied}, the journal begins with {first:?}")
+                format!(
+                    "layout {format:?}, last command {applied}, the journal begins with {journal_start:?}"
+                )
             }
         };
         tracing::warn!(
             why,
             "the tables of the ledger are unusable; they are kept as {TABLES_DAMAGED} and rebuilt"
         );
-        if first.is_none() {
+        if journal_start.is_none() {
             return Err(OpenError::Damaged(format!(
                 "the tables in {} are unusable ({why}) and there is no journal: restore the ledger from a backup",
                 self.path(TABLES).display()
@@ -128,12 +133,13 @@ impl Place<'_> {
     }
 
     /// Rebuilds the tables from the newest undamaged snapshot from which the journal continues.
-    fn rebuild(&self, first: Option<u64>) -> Result<(RedbTables, u64), OpenError> {
+    fn rebuild(&self, journal_start: Option<u64>) -> Result<(RedbTables, u64), OpenError> {
         let directory = self.path(SNAPSHOTS);
-        let reached = |index: &u64| first.is_none_or(|first| first <= index + 1);
-        let found = snapshot::list(&**self.disk, &directory)?;
+        // Try the newest snapshot first, and last the empty ledger, which has the number 0.
+        let snapshots = snapshot::list(&**self.disk, &directory)?;
+        let candidates = snapshots.into_iter().rev().chain([0]);
         let mut tried = Vec::new();
-        for index in found.iter().rev().copied().filter(reached).chain(reached(&0).then_some(0)) {
+        for index in candidates.filter(|index| journal_continues(journal_start, *index)) {
             match self.rebuild_from(&directory, index) {
                 Ok(tables) => return Ok((tables, index)),
                 Err(SnapshotError::Damaged { path, what }) => {
@@ -148,7 +154,7 @@ impl Place<'_> {
              {} (damaged: {tried:?}): put back the tables, a snapshot or the older journal files, or restore the ledger \
              from a backup",
             directory.display(),
-            first.unwrap_or(1),
+            journal_start.unwrap_or(1),
         )))
     }
 
@@ -156,7 +162,7 @@ impl Place<'_> {
     /// is the empty ledger.
     fn rebuild_from(&self, snapshots: &Path, index: u64) -> Result<RedbTables, SnapshotError> {
         let unfinished = self.path(TABLES_UNFINISHED);
-        let place = self.path(TABLES);
+        let tables_path = self.path(TABLES);
         let io = |doing, path: &Path| {
             let path = path.to_owned();
             move |error| SnapshotError::Io { doing, path, error }
@@ -172,9 +178,15 @@ impl Place<'_> {
             tracing::info!(index, "rebuilt the tables of the ledger from a snapshot");
         }
         tables.close()?;
-        rename_durable(&**self.disk, &unfinished, &place).map_err(io("keep the tables of", &place))?;
+        rename_durable(&**self.disk, &unfinished, &tables_path)
+            .map_err(io("keep the tables of", &tables_path))?;
         Ok(self.open_tables(TABLES)?)
     }
+}
+
+/// Whether no command is missing between the command `index` and the start of the journal.
+fn journal_continues(journal_start: Option<u64>, index: u64) -> bool {
+    journal_start.is_none_or(|start| start <= index + 1)
 }
 
 /// Collects records and applies them in large transactions.
@@ -189,7 +201,8 @@ impl<'a> Replay<'a> {
         Self { tables, entries: Vec::new(), bytes: 0 }
     }
 
-    pub(super) fn take(&mut self, index: u64, bytes: &[u8]) -> Result<(), OpenError> {
+    /// Adds a record, and applies the collected ones if they fill a transaction.
+    pub(super) fn push(&mut self, index: u64, bytes: &[u8]) -> Result<(), OpenError> {
         let entry = record::decode(index, bytes).map_err(|error| {
             OpenError::Damaged(format!(
                 "command {index} of the journal cannot be read ({error}): run the release that wrote it"
@@ -218,7 +231,7 @@ pub(in crate::ledger) fn upgrade(tables: &RedbTables, now_ms: u64) -> Result<(),
     }
     let mut upgrade = Upgrade::default();
     while !upgrade.is_done() {
-        tables.write(&mut |tables| upgrade.go_on(tables, now_ms))?;
+        tables.write(&mut |tables| upgrade.step(tables, now_ms))?;
     }
     Ok(())
 }

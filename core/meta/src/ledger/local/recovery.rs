@@ -13,14 +13,14 @@ use crate::rows::{self, meta};
 use crate::tables::{TableError, Tables};
 
 /// How often the free space is checked.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until commands can be accepted again; false if the ledger ends or fails before.
 pub(super) async fn until_there_is_room(shared: &Arc<Shared>, ending: &Shutdown) -> bool {
     while shared.check() == Err(LedgerError::Full) {
         let worker = shared.clone();
-        let tried = shared.runtime.blocking("ledger-recovery", move || recover(&worker)).await;
-        if let Ok(Err(error)) = tried {
+        let attempt = shared.runtime.blocking("ledger-recovery", move || recover(&worker)).await;
+        if let Ok(Err(error)) = attempt {
             shared.fail(&format!("after the disk was full: {error}"));
         }
         if shared.check() != Err(LedgerError::Full) {
@@ -29,7 +29,7 @@ pub(super) async fn until_there_is_room(shared: &Arc<Shared>, ending: &Shutdown)
         tokio::select! {
             biased;
             () = ending.requested() => return false,
-            () = shared.runtime.clock.sleep(LOOK_AGAIN) => {}
+            () = shared.runtime.clock.sleep(RETRY_INTERVAL) => {}
         }
     }
     shared.check().is_ok()
@@ -37,10 +37,11 @@ pub(super) async fn until_there_is_room(shared: &Arc<Shared>, ending: &Shutdown)
 
 /// Opens the tables again, and accepts commands once a checkpoint fits on the disk. Blocks.
 fn recover(shared: &Shared) -> Result<(), OpenError> {
-    let _alone = shared.changing.lock();
+    let _guard = shared.changing.lock();
     if !matches!(*shared.state.lock(), State::Full) {
         return Ok(());
     }
+    // The ballast is disk space that was set aside for this situation.
     shared.runtime.budget.release_ballast();
     match reopen(shared) {
         // The disk may be too full even to reopen the tables, so retry later. The tables in memory stay readable.
@@ -66,6 +67,7 @@ fn recover(shared: &Shared) -> Result<(), OpenError> {
 fn reopen(shared: &Shared) -> Result<(), OpenError> {
     let disk = &shared.runtime.disk;
     let settings = &shared.settings;
+    // An empty transaction shows whether the tables still work.
     let fresh = match shared.tables.write(&mut |_| Ok(())) {
         Ok(()) => None,
         Err(_) => {
@@ -81,7 +83,7 @@ fn reopen(shared: &Shared) -> Result<(), OpenError> {
         let segment_bytes = settings.segment_bytes;
         let (opened, _) =
             Journal::open(disk.clone(), &directory, segment_bytes, applied, &mut |index, record| {
-                replay.take(index, record)
+                replay.push(index, record)
             })?;
         replay.apply()?;
         *journal = opened;
@@ -90,5 +92,5 @@ fn reopen(shared: &Shared) -> Result<(), OpenError> {
     if let Some(fresh) = fresh {
         shared.tables.replace(&fresh);
     }
-    Ok(shared.show()?)
+    Ok(shared.publish_view()?)
 }

@@ -43,6 +43,7 @@ pub(super) struct Shared {
     pub(super) view: RwLock<View>,
     pub(super) applied: watch::Sender<u64>,
     pub(super) state: Mutex<State>,
+    /// One permit for each byte of the commands that may wait for the writer.
     pub(super) waiting_bytes: Arc<Semaphore>,
     /// Held while a snapshot is written: stopping the ledger writes one, and the task may be writing one too.
     pub(super) snapshotting: Mutex<()>,
@@ -51,7 +52,7 @@ pub(super) struct Shared {
     /// Notified when a command was applied.
     pub(super) changed: Notify,
     /// Notified when a checkpoint is due early.
-    pub(super) heavy: Notify,
+    pub(super) checkpoint_due: Notify,
     /// Bytes written to the journal since the last checkpoint.
     pub(super) uncheckpointed: AtomicU64,
     /// Whether the tables stay open after the stop, for a `Replica` to take over.
@@ -94,7 +95,7 @@ impl Shared {
             snapshotting: Mutex::new(()),
             changing: Mutex::new(()),
             changed: Notify::new(),
-            heavy: Notify::new(),
+            checkpoint_due: Notify::new(),
             uncheckpointed: AtomicU64::new(0),
             handed_over: AtomicBool::new(false),
             counters: Counters { replayed: opened.replayed.into(), ..Counters::default() },
@@ -106,7 +107,7 @@ impl Shared {
     }
 
     /// Makes the current tables visible to readers.
-    pub(super) fn show(&self) -> Result<(), TableError> {
+    pub(super) fn publish_view(&self) -> Result<(), TableError> {
         let view = View::new(self.tables.read()?)?;
         let index = view.index();
         *self.view.write() = view;
@@ -125,7 +126,7 @@ impl Shared {
     }
 
     /// Why the writer ended.
-    pub(super) fn end(&self) -> LedgerError {
+    pub(super) fn end_reason(&self) -> LedgerError {
         self.check().err().unwrap_or_else(|| LedgerError::Failed("its writer ended unexpectedly".to_owned()))
     }
 

@@ -92,7 +92,7 @@ fn concurrent_requests_for_a_snapshot_do_not_conflict() {
             ledger.submit(sample::put("r", &text, &[])).await.unwrap();
             let snapshots = (0..3).map(|_| {
                 let shared = ledger.shared.clone();
-                runtime.blocking("snapshot", move || super::keeper::snapshot(&shared))
+                runtime.blocking("snapshot", move || super::maintenance::snapshot(&shared))
             });
             for made in join_all(snapshots).await {
                 made.unwrap().unwrap();

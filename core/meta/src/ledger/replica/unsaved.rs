@@ -10,7 +10,9 @@ use crate::tables::{Table, TableError, Tables};
 
 /// One transaction.
 pub(super) enum Change {
+    /// Commands that the cluster has agreed on, up to the number `last`.
     Agreed { entries: Vec<JournalEntry>, last: u64, progress: Vec<u8> },
+    /// A command about the files of this node only.
     Local { time_ms: u64, command: Box<Command> },
 }
 
@@ -38,13 +40,13 @@ impl Change {
 
 impl Unsaved {
     /// Returns the result of a write unchanged, and remembers if the disk was full.
-    pub(super) fn note<T>(&mut self, result: Result<T, TableError>) -> Result<T, TableError> {
+    pub(super) fn track_full_disk<T>(&mut self, result: Result<T, TableError>) -> Result<T, TableError> {
         self.has_failed |= matches!(result, Err(TableError::Full));
         result
     }
 
     pub(super) fn checkpoint(&mut self, tables: &RedbTables) -> Result<(), TableError> {
-        self.note(tables.checkpoint())?;
+        self.track_full_disk(tables.checkpoint())?;
         *self = Self::default();
         Ok(())
     }
@@ -52,8 +54,11 @@ impl Unsaved {
     /// Applies what the tables lack. A checkpoint that failed may have become durable all the same.
     pub(super) fn replay(&self, tables: &RedbTables) -> Result<(), TableError> {
         let applied = rows::meta_integer(&*tables.read()?, meta::APPLIED)?.unwrap_or(0);
-        let is_there = |change: &Change| matches!(change, Change::Agreed { last, .. } if *last <= applied);
-        let first = self.changes.iter().rposition(is_there).map_or(0, |last| last + 1);
-        self.changes[first..].iter().try_for_each(|change| change.write(tables).map(drop))
+        let is_applied = |change: &Change| matches!(change, Change::Agreed { last, .. } if *last <= applied);
+        let first_missing = self.changes.iter().rposition(is_applied).map_or(0, |position| position + 1);
+        for change in &self.changes[first_missing..] {
+            change.write(tables)?;
+        }
+        Ok(())
     }
 }

@@ -40,7 +40,7 @@ pub(super) async fn checkpoints(shared: Arc<Shared>, ending: Shutdown) {
         tokio::select! {
             biased;
             () = ending.requested() => return,
-            () = shared.heavy.notified() => {}
+            () = shared.checkpoint_due.notified() => {}
             () = shared.runtime.clock.sleep(shared.settings.checkpoint_every) => {}
         }
         let worker = shared.clone();
@@ -53,29 +53,31 @@ pub(super) async fn checkpoints(shared: Arc<Shared>, ending: Shutdown) {
 }
 
 /// Writes a snapshot at regular intervals if there were changes, until the ledger ends; the first one immediately if
-/// `due`.
-pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut due: bool) {
+/// `is_due`.
+pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut is_due: bool) {
     let reporter = shared.runtime.reporter();
     loop {
-        if !due {
+        if !is_due {
             tokio::select! {
                 biased;
                 () = ending.requested() => return,
                 () = shared.runtime.clock.sleep(shared.settings.snapshot_every) => {}
             }
         }
-        due = false;
+        is_due = false;
         let job = shared.runtime.job(JOB);
         let worker = shared.clone();
-        let own = job.clone();
+        let worker_job = job.clone();
         let written = tokio::select! {
             biased;
-            written = shared.runtime.blocking("ledger-snapshot", move || snapshot_for(&worker, &own)) => written,
+            written = shared.runtime.blocking("ledger-snapshot", move || snapshot_for(&worker, &worker_job)) => written,
             () = ending.requested() => return job.cancel(),
         };
-        let written = written.map_err(|lost| lost.to_string());
-        reporter
-            .record(&NO_SNAPSHOT, &written.and_then(|written| written.map_err(|error| error.to_string())));
+        let outcome = match written {
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(task_error) => Err(task_error.to_string()),
+        };
+        reporter.record(&NO_SNAPSHOT, &outcome);
     }
 }
 
@@ -96,8 +98,9 @@ pub(super) fn snapshot(shared: &Shared) -> Result<(), SnapshotError> {
     snapshot_for(shared, &shared.runtime.job(JOB))
 }
 
+/// As [`snapshot()`], as a part of `job`, which can cancel it.
 fn snapshot_for(shared: &Shared, job: &Job) -> Result<(), SnapshotError> {
-    let _alone = shared.snapshotting.lock();
+    let _guard = shared.snapshotting.lock();
     if shared.check().is_err() || job.is_cancelled() {
         return Ok(());
     }
@@ -108,23 +111,26 @@ fn snapshot_for(shared: &Shared, job: &Job) -> Result<(), SnapshotError> {
     if newest == Some(view.index()) || view.index() == 0 {
         return Ok(());
     }
+
     // The checkpoint comes first, because the journal is about to lose commands that may be in memory only.
     shared.checkpoint().map_err(|error| tables_error(&error))?;
     snapshot::write(disk, &directory, shared.runtime.clock.unix_ms(), &view)?;
     shared.counters.snapshots.fetch_add(1, Ordering::Relaxed);
     drop(view);
+
+    // Delete old snapshots, then the journal and the events from before the oldest one that is left.
     let oldest = snapshot::prune(&**disk, &directory, shared.settings.snapshots_kept)?;
-    let first = {
+    let first_kept = {
         let mut journal = shared.journal.lock();
         journal
             .trim(oldest.unwrap_or(0) + 1)
             .map_err(|error| tables_error(&LedgerError::Failed(error.to_string())))?;
         journal.first()
     };
-    let mut more = true;
-    while more && !job.is_cancelled() {
+    let mut has_more = true;
+    while has_more && !job.is_cancelled() {
         shared.tables.write(&mut |tables| {
-            more = trim_events(tables, first, RANGE_ROWS_MAX)?;
+            has_more = trim_events(tables, first_kept, RANGE_ROWS_MAX)?;
             Ok(())
         })?;
     }
