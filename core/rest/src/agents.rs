@@ -1,15 +1,16 @@
-//! Agents: what their cluster tells them about its servers, and what they tell each other.
+//! Messages for agents, the nodes that cache images for one machine: the list of servers that they get from their
+//! cluster, and the information about mirrored images that they exchange.
 
 use dockless_oci::Digest;
 use serde::{Deserialize, Serialize};
 
-/// The path at which an agent gets the [`ServerList`], with its token.
+/// The path of the [`ServerList`]. An agent authenticates there with its token.
 pub const SERVERS_PATH: &str = "/agent/v1/servers";
 
 /// The header with the id of the server, in every response at [`SERVERS_PATH`].
 pub const SERVER_HEADER: &str = "dockless-server";
 
-/// The present servers of a cluster. It is empty for a node that is in none.
+/// The current servers of a cluster; empty if the node is not in a cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ServerList {
     /// In any order.
@@ -21,7 +22,7 @@ pub struct ServerList {
 pub struct Server {
     /// Its id in the cluster.
     pub id: String,
-    /// Its possible addresses, such as `https://a.lan:5000`; none if it has not said them.
+    /// Its possible addresses, such as `https://a.lan:5000`; empty if it has not announced any.
     pub urls: Vec<String>,
     /// The certificate that clients must trust, in PEM format.
     pub authority: Option<String>,
@@ -30,31 +31,32 @@ pub struct Server {
     pub zone: String,
 }
 
-/// What an agent knows about a tag or digest of a mirrored repository, for one whose upstream is down.
+/// What an agent knows about a tag or digest of a mirrored repository, above all whether it is public. Another agent
+/// asks for this when it cannot reach the upstream registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publicity {
-    /// The content, if the upstream has shown it without a login.
+    /// The digest of the content, if the upstream has served it without a login.
     pub public: Option<Digest>,
-    /// Since when the tag names it there, in milliseconds since 1970; 0 if that is unknown.
+    /// Since when the tag points to `public` at the upstream, in milliseconds since 1970; 0 if that is unknown.
     pub since_ms: u64,
-    /// Whether the upstream has refused the last request for the repository without a login.
+    /// Whether the upstream refused the last anonymous request for the repository.
     pub is_private: bool,
-    /// The image of the tag whether it is public or not, with a time like `since_ms`.
+    /// The image that the tag points to, public or not, and since when (as in `since_ms`).
     #[serde(default)]
     pub tagged: Option<(Digest, u64)>,
-    /// The image of the tag in the engine of its machine.
+    /// The image that has this tag in the container engine of the agent's machine.
     #[serde(default)]
     pub in_engine: Option<Digest>,
-    /// The upstream's latest answer to the login of the request.
+    /// The upstream's latest decision on the credentials that the request names.
     #[serde(default)]
     pub consent: Option<Consent>,
 }
 
-/// The answer of a registry to one login for one repository. Of two, the greater one counts.
+/// Whether a registry accepted one login for one repository. The later decision wins; at equal times, a refusal wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Consent {
-    /// In milliseconds since 1970.
+    /// When the registry answered, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Whether it was a refusal.
+    /// Whether the registry refused the login.
     pub is_refused: bool,
 }

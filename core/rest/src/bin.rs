@@ -1,4 +1,4 @@
-//! Deleted images, and what can be done with them.
+//! The recycle bin: listing, restoring and purging deleted images.
 
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use schemars::JsonSchema;
@@ -40,10 +40,13 @@ impl DeletedImage {
     /// Its tag, or else its digest.
     #[must_use]
     pub fn reference(&self) -> Reference {
-        self.tag.clone().map_or_else(|| Reference::Digest(self.digest.clone()), Reference::Tag)
+        match &self.tag {
+            Some(tag) => Reference::Tag(tag.clone()),
+            None => Reference::Digest(self.digest.clone()),
+        }
     }
 
-    /// Its name, as commands take it.
+    /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`, as on the command line.
     #[must_use]
     pub fn name(&self) -> String {
         match &self.tag {

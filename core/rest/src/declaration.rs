@@ -1,4 +1,4 @@
-//! What [`operations`](crate::operations) says about each operation.
+//! The description of one entry of [`operations`](crate::operations): method, path, permission and schemas.
 
 use dockless_registry::access::Action;
 use schemars::JsonSchema;
@@ -11,7 +11,7 @@ use serde_json::Value;
 pub struct Declaration {
     /// Its method.
     pub method: Method,
-    /// Below `/api/v1` and `/admin/v1`.
+    /// The path below `/api/v1` and `/admin/v1`, with placeholders such as `{repository}`.
     pub path: &'static str,
     /// What it does.
     pub summary: &'static str,
@@ -48,23 +48,24 @@ impl Method {
 /// The permission that an operation needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requirement {
-    /// None.
+    /// No permission is needed.
     Nothing,
-    /// To list repositories. The answer has those that the caller may see.
+    /// The permission to list repositories. The response has only those that the caller may see.
     List,
-    /// This action in the repository of the path, or in the one that the query names.
+    /// The permission for this action in the repository that the path or the query names.
     Repository(Action),
-    /// This action in the repository that the body names.
+    /// The permission for this action in the repository that the request body names.
     InBody(Action),
-    /// To be logged in. Accounts check the rest.
+    /// The caller must be logged in. The code that manages accounts checks further permissions.
     Login,
-    /// To own the organisation of the path, or to be an administrator.
+    /// The caller must own the organisation in the path, or be an administrator.
     Owner,
-    /// To see the state of the node.
+    /// The permission to see the state of the node.
     State,
-    /// To manage the node.
+    /// The permission to manage the node.
     Administrator,
-    /// To open the admin socket. These operations read or write files of the node, hand out its keys, or take long.
+    /// The caller must use the admin socket. These operations read or write files of the node, hand out its keys, or
+    /// take long.
     Operator,
 }
 
@@ -87,10 +88,12 @@ impl Parameter {
     }
 }
 
+/// An optional string parameter.
 pub(crate) const fn text(name: &'static str, meaning: &'static str) -> Parameter {
     Parameter { name, meaning, kind: "string", required: false }
 }
 
+/// An optional boolean parameter.
 pub(crate) const fn flag(name: &'static str, meaning: &'static str) -> Parameter {
     Parameter { kind: "boolean", ..text(name, meaning) }
 }
@@ -111,10 +114,10 @@ pub struct NamedSchema {
     pub schema: Value,
 }
 
-/// Describes a type as the node reads it (`Contract::Deserialize`) or writes it.
+/// Returns the schema of a type as the node reads it (`Contract::Deserialize`) or writes it; `None` if it has none.
 pub type Describe = fn(Contract) -> Option<NamedSchema>;
 
-/// A request or response.
+/// The body of a request or response, which may have a JSON schema.
 pub trait Described {
     /// See [`Describe`].
     fn describe(_contract: Contract) -> Option<NamedSchema> {
@@ -129,7 +132,9 @@ impl Described for Untyped {}
 impl<T: JsonSchema> Described for T {
     fn describe(contract: Contract) -> Option<NamedSchema> {
         let mut settings = SchemaSettings::draft2020_12();
-        (settings.contract, settings.inline_subschemas, settings.meta_schema) = (contract, true, None);
+        settings.contract = contract;
+        settings.inline_subschemas = true;
+        settings.meta_schema = None;
         let schema = settings.into_generator().into_root_schema_for::<T>().to_value();
         Some(NamedSchema { name: T::schema_name().into_owned(), schema })
     }

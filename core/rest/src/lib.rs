@@ -1,7 +1,10 @@
-//! The operations, requests and responses of the REST API, for the server, the commands, the console and the OpenAPI document.
+//! The operations, requests and responses of the REST API. The server, the command line, the web console and the
+//! OpenAPI document all use these definitions.
 //!
-//! Commands also talk to nodes of earlier releases. So a field that is added to a response needs a default, and a field
-//! that is added to a request is left out while it is unused. Comments become the descriptions in the OpenAPI document.
+//! The command line also talks to nodes of earlier releases. So a new field of a response needs a default, and a new
+//! field of a request is left out while it is unused.
+//!
+//! The doc comments of types that derive `JsonSchema` become the descriptions in the OpenAPI document.
 
 pub mod accounts;
 pub mod activity;

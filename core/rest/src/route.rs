@@ -1,16 +1,17 @@
-//! Finds the operation that the path of a request means.
+//! Routing: finds the operation for the method and path of a request.
 
 use crate::declaration::{Declaration, Method};
 use crate::operations::{Operation, Request, Typed};
 
-/// The parts of a path that may contain slashes. No path has two.
+/// The placeholders whose values may contain slashes. A declared path has at most one of them.
 const WITH_SLASHES: [&str; 3] = ["{repository}", "{user}", "{rule}"];
 
-/// The operation that a request means, with the parts of its path.
+/// The operation of a request, with the values of the placeholders in its path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The operation.
     pub operation: Operation,
+    /// The name and the value of each placeholder.
     parts: Vec<(&'static str, String)>,
 }
 
@@ -19,18 +20,21 @@ pub struct Route {
 pub enum RouteError {
     /// No operation has its path.
     Unknown,
-    /// Its path has only these methods, as the `Allow` header lists them.
+    /// The path exists, but not with this method. Holds the value of the `Allow` header.
     Method(&'static str),
 }
 
 impl<O: Typed> Request<O> {
-    /// The same request as the node sees it, without its query.
+    /// The route that the node finds for this request. The query is ignored.
     #[must_use]
     pub fn route(&self) -> Route {
         let target = self.to_string();
         let path = target.split('?').next().unwrap_or_default();
         let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
-        Route { operation: O::OPERATION, parts: parts(O::OPERATION.declaration(), &path).unwrap_or_default() }
+        Route {
+            operation: O::OPERATION,
+            parts: match_path(O::OPERATION.declaration(), &path).unwrap_or_default(),
+        }
     }
 }
 
@@ -41,33 +45,35 @@ impl Route {
         let mut allowed = Vec::new();
         for operation in Operation::ALL.iter().copied() {
             let declaration = operation.declaration();
-            match parts(declaration, path) {
+            match match_path(declaration, path) {
                 Some(parts) if declaration.method.as_str() == method => return Ok(Self { operation, parts }),
                 Some(_) => allowed.push(declaration.method),
                 None => {}
             }
         }
-        Err(RouteError::Method(
-            match [Method::Get, Method::Post, Method::Delete].map(|one| allowed.contains(&one)) {
-                [true, true, true] => "GET, HEAD, POST, DELETE",
-                [true, true, false] => "GET, HEAD, POST",
-                [true, false, true] => "GET, HEAD, DELETE",
-                [true, false, false] => "GET, HEAD",
-                [false, true, true] => "POST, DELETE",
-                [false, true, false] => "POST",
-                [false, false, true] => "DELETE",
-                [false, false, false] => return Err(RouteError::Unknown),
-            },
-        ))
+        let allows_get = allowed.contains(&Method::Get);
+        let allows_post = allowed.contains(&Method::Post);
+        let allows_delete = allowed.contains(&Method::Delete);
+        let allow_header = match (allows_get, allows_post, allows_delete) {
+            (true, true, true) => "GET, HEAD, POST, DELETE",
+            (true, true, false) => "GET, HEAD, POST",
+            (true, false, true) => "GET, HEAD, DELETE",
+            (true, false, false) => "GET, HEAD",
+            (false, true, true) => "POST, DELETE",
+            (false, true, false) => "POST",
+            (false, false, true) => "DELETE",
+            (false, false, false) => return Err(RouteError::Unknown),
+        };
+        Err(RouteError::Method(allow_header))
     }
 
-    /// The part of the path with this name, if the path has one.
+    /// The value of the placeholder `{name}`, if the path has that placeholder.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.parts.iter().find(|(own, _)| *own == name).map(|(_, value)| value.as_str())
+        self.parts.iter().find(|(placeholder, _)| *placeholder == name).map(|(_, value)| value.as_str())
     }
 
-    /// A part that the path of the operation has.
+    /// Like [`Route::get`], for a placeholder that the path of the operation is known to have.
     #[must_use]
     pub fn part(&self, name: &str) -> &str {
         debug_assert!(self.get(name).is_some(), "{:?} has no {name}", self.operation);
@@ -75,18 +81,29 @@ impl Route {
     }
 }
 
-/// The named parts of a path, if it is one of this operation.
-fn parts(declaration: &Declaration, path: &str) -> Option<Vec<(&'static str, String)>> {
-    let mut given = path.split('/');
-    let mut found = Vec::new();
-    let mut surplus = path.matches('/').count().checked_sub(declaration.path.matches('/').count())?;
-    for wanted in declaration.path.split('/') {
-        let Some(name) = wanted.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) else {
-            (given.next()? == wanted).then_some(())?;
-            continue;
-        };
-        let count = 1 + if WITH_SLASHES.contains(&wanted) { std::mem::take(&mut surplus) } else { 0 };
-        found.push((name, given.by_ref().take(count).collect::<Vec<_>>().join("/")));
+/// Matches `path` against the declared path of an operation, and returns the name and value of each placeholder.
+///
+/// For example, `/repositories/a/b/tags` matches `/repositories/{repository}/tags` with the repository `a/b`.
+fn match_path(declaration: &Declaration, path: &str) -> Option<Vec<(&'static str, String)>> {
+    let mut segments = path.split('/');
+    let mut parts = Vec::new();
+    let slashes = path.matches('/').count();
+    let declared_slashes = declaration.path.matches('/').count();
+    let mut extra_segments = slashes.checked_sub(declared_slashes)?;
+    for declared in declaration.path.split('/') {
+        let placeholder = declared.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        if let Some(name) = placeholder {
+            // The placeholder that may contain slashes takes all extra segments.
+            let mut segment_count = 1;
+            if WITH_SLASHES.contains(&declared) {
+                segment_count += extra_segments;
+                extra_segments = 0;
+            }
+            let value = segments.by_ref().take(segment_count).collect::<Vec<_>>().join("/");
+            parts.push((name, value));
+        } else if segments.next()? != declared {
+            return None;
+        }
     }
-    (surplus == 0).then_some(found)
+    (extra_segments == 0).then_some(parts)
 }

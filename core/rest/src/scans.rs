@@ -88,7 +88,7 @@ impl Vulnerable {
         }
     }
 
-    /// The findings as a table (RFC 4180).
+    /// The findings as CSV (RFC 4180).
     pub fn to_csv(&self) -> String {
         let mut text = "repository,tags,digest,platform,id,severity,package,installed,fixed\r\n".to_owned();
         for Finding { repository, tags, digest, platform, vulnerability } in &self.findings {
@@ -111,10 +111,11 @@ impl Vulnerable {
     }
 }
 
-/// Whoever builds an image names its packages, and a spreadsheet would run some beginnings as a formula.
+/// Quotes a cell, and prevents CSV injection: package names are untrusted, and a spreadsheet would run text that begins
+/// with one of these characters as a formula.
 fn csv_cell(text: &str) -> String {
-    let mark = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { "'" } else { "" };
-    format!("\"{mark}{}\"", text.replace('"', "\"\""))
+    let escape = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { "'" } else { "" };
+    format!("\"{escape}{}\"", text.replace('"', "\"\""))
 }
 
 /// A vulnerability in one image.

@@ -3,10 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Which settings this release understands. Members announce it, and settings are changed only while none has a lower one.
+/// The version of the set of settings that this release understands. Members announce their level, and settings can be
+/// changed only while no member has a lower one.
 pub const LEVEL: u8 = 4;
 
-/// The most names in the sentence of an effect.
+/// The maximum number of names that the description of an effect lists.
 const NAMED_MAX: usize = 20;
 
 /// The settings in the ledger. Each secret is `(secret)`.
@@ -223,13 +224,14 @@ impl Effect {
         Self { kind, description: description.into() }
     }
 
-    /// Some names for a sentence, and the number of the others.
+    /// Joins names with commas. A long list is cut off, and ends with "and N more".
     #[must_use]
     pub fn listed(names: &[String]) -> String {
-        match names.split_at_checked(NAMED_MAX) {
-            Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-            _ => names.join(", "),
+        if names.len() <= NAMED_MAX {
+            return names.join(", ");
         }
+        let (shown, omitted) = names.split_at(NAMED_MAX);
+        format!("{} and {} more", shown.join(", "), omitted.len())
     }
 }
 

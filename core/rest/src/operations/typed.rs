@@ -9,11 +9,11 @@ use serde::de::DeserializeOwned;
 
 use super::Operation;
 
-/// What is escaped in a path or query. Names of repositories and digests stay readable.
+/// The characters that are percent-encoded in a path or query. Names of repositories and digests stay readable.
 const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/').remove(b':').remove(b'@');
 
-/// An operation as a type, so that both sides agree on its request and response.
+/// An operation as a type, so that client and server agree on its request and response.
 pub trait Typed {
     /// The operation.
     const OPERATION: Operation;
@@ -23,7 +23,7 @@ pub trait Typed {
     type Answer: Serialize + DeserializeOwned;
 }
 
-pub(super) fn in_path(part: &dyn Display) -> String {
+pub(super) fn percent_encode(part: &dyn Display) -> String {
     utf8_percent_encode(&part.to_string(), ESCAPED).to_string()
 }
 
@@ -41,9 +41,12 @@ impl<O: Typed> Request<O> {
     /// Adds a parameter to the query.
     #[must_use]
     pub fn with(&self, name: &str, value: impl Display) -> Self {
-        debug_assert!(O::OPERATION.declaration().query.iter().any(|one| one.name == name), "{name}");
+        debug_assert!(
+            O::OPERATION.declaration().query.iter().any(|parameter| parameter.name == name),
+            "{name}"
+        );
         let separator = if self.target.contains('?') { '&' } else { '?' };
-        Self::new(format!("{}{separator}{name}={}", self.target, in_path(&value)))
+        Self::new(format!("{}{separator}{name}={}", self.target, percent_encode(&value)))
     }
 }
 
@@ -95,7 +98,7 @@ macro_rules! operations {
                 /// The path of a request.
                 #[must_use]
                 pub fn at($($part: impl std::fmt::Display),*) -> Request<Self> {
-                    Request::new(format!($path $(, $part = typed::in_path(&$part))*))
+                    Request::new(format!($path $(, $part = typed::percent_encode(&$part))*))
                 }
             }
 
