@@ -40,7 +40,8 @@ impl Attempts {
     /// Records that bytes have arrived, or that a new way to get them begins.
     pub fn progressed(&self, now: Duration) {
         let mut state = self.0.lock();
-        (state.progressed_at, state.is_busy) = (now, false);
+        state.progressed_at = now;
+        state.is_busy = false;
     }
 
     /// Whether a request that failed after `took` has run into a time limit.
@@ -60,7 +61,8 @@ impl Attempts {
         if is_busy {
             state.limit = (state.limit.max(ANSWER_MAX) * 2).min(LATE_ANSWER_MAX);
         }
-        now < state.progressed_at + if is_busy { BUSY_RETRIED_WITHIN } else { RETRIED_WITHIN }
+        let retried_within = if is_busy { BUSY_RETRIED_WITHIN } else { RETRIED_WITHIN };
+        now < state.progressed_at + retried_within
     }
 
     /// The names of the senders that have taken over from the first.

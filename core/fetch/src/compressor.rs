@@ -60,12 +60,14 @@ impl ImageCompressor {
             for platform in image.platforms().await.map_err(unreadable)? {
                 let stored = self.store_platform(image, &platform).await?;
                 if platform.digest == image.manifest.digest {
-                    return self.keep(repository, stored).await;
+                    return self.store_manifest(repository, stored).await;
                 }
-                self.keep(repository, stored.clone()).await?;
-                replaced.extend((stored.digest != platform.digest).then_some((platform.digest, stored)));
+                self.store_manifest(repository, stored.clone()).await?;
+                if stored.digest != platform.digest {
+                    replaced.push((platform.digest, stored));
+                }
             }
-            self.keep(repository, with_entries_replaced(&image.manifest, &replaced)).await
+            self.store_manifest(repository, with_entries_replaced(&image.manifest, &replaced)).await
         })
     }
 
@@ -144,7 +146,7 @@ impl ImageCompressor {
         Box::pin(self.running.join(key, || Box::pin(store)))
     }
 
-    async fn keep(&self, repository: &RepositoryName, manifest: Manifest) -> Result<Digest, Error> {
+    async fn store_manifest(&self, repository: &RepositoryName, manifest: Manifest) -> Result<Digest, Error> {
         let is_stored = || {
             Ok::<_, Error>(self.fetcher.local.view()?.manifest_head(repository, &manifest.digest)?.is_some())
         };
@@ -200,11 +202,11 @@ async fn write(
     let mut encoder = compress.then(|| GzEncoder::new(Vec::new(), LEVEL));
     let failed = |error: std::io::Error| StoreError::Io(error.to_string());
     while let Some(mut part) = parts.try_next().await.map_err(unreadable)? {
-        if let Some(mut taken) = encoder.take() {
-            let step = move || taken.write_all(&part).map(|()| taken);
-            let mut taken = local.runtime.blocking("compress a layer", step).await?.map_err(failed)?;
-            part = std::mem::take(taken.get_mut()).into();
-            encoder = Some(taken);
+        if let Some(mut gzip) = encoder.take() {
+            let step = move || gzip.write_all(&part).map(|()| gzip);
+            let mut gzip = local.runtime.blocking("compress a layer", step).await?.map_err(failed)?;
+            part = std::mem::take(gzip.get_mut()).into();
+            encoder = Some(gzip);
         }
         writer.write(part).await?;
     }
@@ -222,7 +224,8 @@ fn with_entries_replaced(index: &Manifest, replaced: &[(Digest, Manifest)]) -> M
     let mut document: Value = serde_json::from_slice(&index.bytes).unwrap_or_default();
     for entry in document["manifests"].as_array_mut().into_iter().flatten() {
         if let Some((_, new)) = replaced.iter().find(|(old, _)| entry["digest"] == old.as_str()) {
-            (entry["digest"], entry["size"]) = (json!(new.digest), json!(new.bytes.len()));
+            entry["digest"] = json!(new.digest);
+            entry["size"] = json!(new.bytes.len());
         }
     }
     rewritten(index, document.to_string().into_bytes())

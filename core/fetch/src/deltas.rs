@@ -104,8 +104,8 @@ impl<T> DeltaAnswer<T> {
 #[must_use]
 pub fn whole_windows(bytes: &[u8], size: u64) -> usize {
     let mut length = 0;
-    while let Some(Ok(head)) =
-        bytes.get(length..length + HEAD_BYTES).map(|head| WindowHead::parse(head, size))
+    while let Some(head_bytes) = bytes.get(length..length + HEAD_BYTES)
+        && let Ok(head) = WindowHead::parse(head_bytes, size)
         && length + head.bytes <= bytes.len()
     {
         length += head.bytes;

@@ -124,15 +124,15 @@ impl Downloads {
         self.under_way.lock().get(&(repository.clone(), digest.clone()))?.upgrade()
     }
 
-    /// A running transfer of a blob into any repository that `among` accepts.
+    /// A running transfer of a blob into any repository for which `is_accepted` holds.
     pub(crate) fn find_among(
         &self,
         digest: &Digest,
-        among: impl Fn(&RepositoryName) -> bool,
+        is_accepted: impl Fn(&RepositoryName) -> bool,
     ) -> Option<Arc<Download>> {
         let under_way = self.under_way.lock();
         let mut same =
-            under_way.iter().filter(|((repository, other), _)| other == digest && among(repository));
+            under_way.iter().filter(|((repository, other), _)| other == digest && is_accepted(repository));
         same.find_map(|(_, download)| download.upgrade())
     }
 
@@ -240,7 +240,10 @@ impl Download {
 
     /// Asks for the blob to be added to another repository too; `false` if it is too late.
     pub(crate) fn join(&self, repository: &RepositoryName) -> bool {
-        self.state.lock().joined.as_mut().map(|joined| joined.insert(repository.clone())).is_some()
+        let mut state = self.state.lock();
+        let Some(joined) = &mut state.joined else { return false };
+        joined.insert(repository.clone());
+        true
     }
 
     /// Returns the repositories that have joined, and lets no more join.
@@ -258,7 +261,7 @@ impl Download {
     }
 
     /// Records that the first `held` bytes are in the file that `ahead` reads.
-    pub(crate) fn grew(&self, held: u64) {
+    pub(crate) fn file_grew(&self, held: u64) {
         let mut state = self.state.lock();
         state.recent_from = held;
         state.file_bytes = state.file_bytes.max(held);
@@ -302,7 +305,7 @@ impl Download {
             if state.received() < state.file_bytes {
                 return;
             }
-            state.received().min(self.open_until(&state))
+            state.received().min(self.servable_end(&state))
         };
         while offset < bytes {
             let read = blob.read(offset, usize::try_from(bytes - offset).unwrap_or(usize::MAX));
@@ -333,7 +336,7 @@ impl Download {
     }
 
     /// The offset up to which bytes may be served. The rest is held back until the digest is verified.
-    fn open_until(&self, state: &State) -> u64 {
+    fn servable_end(&self, state: &State) -> u64 {
         if state.is_verified { self.size } else { self.size.saturating_sub(HELD_BACK_BYTES) }
     }
 
@@ -347,7 +350,7 @@ impl Download {
                     Some(_) => self.upload_file.get()?,
                     None => &self.arriving_file,
                 };
-                Blob::new(state.recent_from.min(self.open_until(&state)), file.clone()?)
+                Blob::new(state.recent_from.min(self.servable_end(&state)), file.clone()?)
             }
         };
         (offset < blob.size).then_some(blob)
@@ -355,14 +358,14 @@ impl Download {
 
     /// Bytes from memory that may be served now.
     fn recent(&self, state: &State, offset: u64, max: usize) -> Option<Bytes> {
-        let open_until = self.open_until(state);
+        let servable_end = self.servable_end(state);
         let mut from = state.recent_from;
         for part in &state.recent {
             let end = from + part.len() as u64;
-            if offset >= from && offset < end.min(open_until) {
+            if offset >= from && offset < end.min(servable_end) {
                 let start = usize::try_from(offset - from).ok()?;
-                let most = usize::try_from(end.min(open_until) - offset).ok()?.min(max);
-                return Some(part.slice(start..start + most));
+                let length = usize::try_from(end.min(servable_end) - offset).ok()?.min(max);
+                return Some(part.slice(start..start + length));
             }
             from = end;
         }
@@ -414,36 +417,39 @@ impl BlobRead for Reader {
             if let Some(blob) = self.0.on_disk(offset) {
                 return blob.read(offset, max).await;
             }
-            let (end, upload, open_until, is_there, is_far) = {
+            let (end, upload, servable_end, is_on_disk, is_far_ahead) = {
                 let state = self.0.state.lock();
-                let open_until = self.0.open_until(&state);
+                let servable_end = self.0.servable_end(&state);
                 if state.end.is_none()
                     && let Some(bytes) = self.0.recent(&state, offset, max)
                 {
                     return Ok(bytes);
                 }
-                let is_there = offset < state.recent_from.min(open_until);
-                let is_far = offset >= state.received() + AHEAD_BYTES_MIN && offset < open_until;
-                (state.end.clone(), state.upload.clone(), open_until, is_there, is_far)
+                let is_on_disk = offset < state.recent_from.min(servable_end);
+                let is_far_ahead = offset >= state.received() + AHEAD_BYTES_MIN && offset < servable_end;
+                (state.end.clone(), state.upload.clone(), servable_end, is_on_disk, is_far_ahead)
             };
             match end {
                 Some(Ok(blob)) => return blob.read(offset, max).await,
                 Some(Err(why)) => return Err(StoreError::Io(why.to_string())),
                 None => {}
             }
-            let open = usize::try_from(open_until.saturating_sub(offset)).unwrap_or(usize::MAX).min(max);
+            let length_max =
+                usize::try_from(servable_end.saturating_sub(offset)).unwrap_or(usize::MAX).min(max);
             let source = match upload {
-                Some(upload) if is_there => match self.0.blobs.read_upload(&upload, offset, open).await {
-                    // The upload has just become a blob, and `ended` follows in a moment.
-                    Err(StoreError::UploadUnknown) => None,
-                    read => return read,
-                },
-                None if is_there => self.0.ahead.as_ref(),
-                _ if is_far => ahead.take(),
+                Some(upload) if is_on_disk => {
+                    match self.0.blobs.read_upload(&upload, offset, length_max).await {
+                        // The upload has just become a blob, and `ended` follows in a moment.
+                        Err(StoreError::UploadUnknown) => None,
+                        read => return read,
+                    }
+                }
+                None if is_on_disk => self.0.ahead.as_ref(),
+                _ if is_far_ahead => ahead.take(),
                 _ => None,
             };
             if let Some(source) = source
-                && let Ok(bytes) = source.read(offset, open).await
+                && let Ok(bytes) = source.read(offset, length_max).await
             {
                 return Ok(bytes);
             }
@@ -507,7 +513,7 @@ mod tests {
             };
             let upload = blobs.begin(new).await.unwrap();
             let download = Download::new(2 * HELD_BACK_BYTES, 0, "peer".into(), None, None, blobs, clock);
-            download.grew(2_000);
+            download.file_grew(2_000);
             download.began(&upload, 0);
             for expected in [None, Some(2_000)] {
                 download.received(part.clone(), 0);

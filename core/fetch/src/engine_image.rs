@@ -61,11 +61,11 @@ impl EngineImage {
         };
         let mut image = Self { engine: engine.clone(), context: context.clone(), manifest, built_ms: 0 };
         let platforms = image.platforms().await?;
-        let first =
-            platforms.first().and_then(|first| serde_json::from_slice::<ImageManifest>(&first.bytes).ok());
-        if let Some(first) = first {
+        if let Some(platform) = platforms.first()
+            && let Ok(parsed) = serde_json::from_slice::<ImageManifest>(&platform.bytes)
+        {
             let config: Value =
-                serde_json::from_slice(&image.config(&first.config.digest).await?).unwrap_or_default();
+                serde_json::from_slice(&image.config(&parsed.config.digest).await?).unwrap_or_default();
             let created = config["created"].as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
             image.built_ms =
                 created.and_then(|created| created.as_millisecond().try_into().ok()).unwrap_or(0);

@@ -122,7 +122,7 @@ impl Fetcher {
         match reference {
             Reference::Digest(_) => self.ask(&self.manifests, key, ask).await,
             // A running lookup may have begun before the tag was moved, so it is not shared.
-            Reference::Tag(_) => self.begin(&key, &ask).await.map_err(|refused| refused.error),
+            Reference::Tag(_) => self.begin(&key, &ask).await.map_err(|failure| failure.error),
         }
     }
 
@@ -150,7 +150,7 @@ impl Fetcher {
                 return Ok(Won { content, source, from: None });
             }
             // Another request took the single-use result. Ask again with a lookup that is not shared.
-            asked = self.begin(&key, &ask).await.map_err(|refused| refused.error);
+            asked = self.begin(&key, &ask).await.map_err(|failure| failure.error);
         }
     }
 
@@ -185,7 +185,8 @@ impl Fetcher {
         key: LookupKey,
         ask: Ask<T>,
     ) -> Result<Won<T>, Error> {
-        look_up(running, &key, !self.sources.is_private(), || self.begin(&key, &ask)).await
+        let is_shared_by_users = !self.sources.is_private();
+        look_up(running, &key, is_shared_by_users, || self.begin(&key, &ask)).await
     }
 
     /// Begins a lookup that is not shared.

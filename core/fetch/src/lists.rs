@@ -69,26 +69,29 @@ impl SourceLists {
             .unwrap_or_else(late)
             .map_err(|error| unanswered(&[(upstream.traits.label.clone(), error)]))?;
         upstream.listed();
-        let others =
+        let is_other_source =
             |tracked: &TrackedSource| tracked.source.is_present() && tracked.source.upstream().is_none();
         let sources = self.sources.all();
-        let others = self.ask_all(&sources, others, |tracked| tracked.source.tags(context)).await;
-        let lists: Vec<Vec<Tag>> = others.lists.into_iter().chain([listed]).flatten().collect();
+        let collected = self.ask_all(&sources, is_other_source, |tracked| tracked.source.tags(context)).await;
+        let lists: Vec<Vec<Tag>> = collected.lists.into_iter().chain([listed]).flatten().collect();
         if lists.is_empty() { Err(Error::NameUnknown) } else { Ok(lists.concat()) }
     }
 
     /// Like [`SourceLists::tags`]. A client that `continues` with a later page gets the list read for its first page.
     pub async fn paged_tags(&self, context: &RequestContext, continues: bool) -> Result<Arc<[Tag]>, Error> {
         let clock = &self.local.runtime.clock;
-        let kept = &self.tag_lists;
         if continues
-            && let Some((read_at, tags)) = kept.get(context)
+            && let Some((read_at, tags)) = self.tag_lists.get(context)
             && clock.monotonic() < read_at + PAGING_MAX
         {
             return Ok(tags);
         }
         let tags: Arc<[Tag]> = self.tags(context).await?.into();
-        kept.insert_with_cost(context.clone(), (clock.monotonic(), tags.clone()), tags.len() as u64);
+        self.tag_lists.insert_with_cost(
+            context.clone(),
+            (clock.monotonic(), tags.clone()),
+            tags.len() as u64,
+        );
         Ok(tags)
     }
 
@@ -97,16 +100,18 @@ impl SourceLists {
     ///
     /// [`Error::NameUnknown`] if no source has the repository, [`Error::Unavailable`] if no source answered.
     pub async fn available_tags(&self, context: &RequestContext) -> Result<Vec<Tag>, Error> {
-        let about = |tracked: &TrackedSource| tracked.is_asked_about(&context.repository);
+        let is_asked = |tracked: &TrackedSource| tracked.is_asked_about(&context.repository);
         let sources = self.sources.all();
-        let collected = self.ask_all(&sources, about, |tracked| tracked.source.tags(context)).await;
-        let answered = !collected.lists.is_empty() || collected.problems.is_empty();
-        let known: Vec<Vec<Tag>> = collected.lists.into_iter().flatten().collect();
-        match known.is_empty() {
-            false => Ok(known.into_iter().flatten().collect()),
-            true if answered => Err(Error::NameUnknown),
-            true => Err(unanswered(&collected.problems)),
+        let collected = self.ask_all(&sources, is_asked, |tracked| tracked.source.tags(context)).await;
+        let have_all_failed = collected.lists.is_empty() && !collected.problems.is_empty();
+        if have_all_failed {
+            return Err(unanswered(&collected.problems));
         }
+        let lists: Vec<Vec<Tag>> = collected.lists.into_iter().flatten().collect();
+        if lists.is_empty() {
+            return Err(Error::NameUnknown);
+        }
+        Ok(lists.into_iter().flatten().collect())
     }
 
     /// The tags that container engines have for a repository. Those that fail or take long are left out.
@@ -118,8 +123,13 @@ impl SourceLists {
             let tracked = tracked.clone();
             async move { timeout(clock, LIST_MAX, tracked.source.tags(context)).await }
         };
-        let answers = join_all(engines.map(ask)).await;
-        answers.into_iter().flatten().flatten().flatten().flatten().collect()
+        let mut tags = Vec::new();
+        for answer in join_all(engines.map(ask)).await {
+            if let Ok(Ok(Some(engine_tags))) = answer {
+                tags.extend(engine_tags);
+            }
+        }
+        tags
     }
 
     /// The repositories that sources offer to a user, unsorted and possibly with duplicates: all after `last` up to the
@@ -138,6 +148,7 @@ impl SourceLists {
             match tracked.source.page_of_repositories(principal, last, limit).await {
                 Some(page) => {
                     all.items.extend(page.items);
+                    // The merged page is complete only up to the earliest end of its parts.
                     all.next = all.next.into_iter().chain(page.next).min();
                 }
                 None => unpaged.push(tracked.clone()),
@@ -154,9 +165,9 @@ impl SourceLists {
         let mut catalogs = Vec::new();
         for tracked in self.sources.all().iter() {
             let label = tracked.traits.label.as_str();
-            let own = format!("{}/", tracked.traits.label);
+            let upstream_prefix = format!("{}/", tracked.traits.label);
             if let Some(upstream) = tracked.source.upstream()
-                && (own.starts_with(prefix) || prefix.starts_with(&own))
+                && (upstream_prefix.starts_with(prefix) || prefix.starts_with(&upstream_prefix))
             {
                 catalogs.push((label.to_owned(), upstream.catalog().await));
             }
@@ -186,9 +197,9 @@ impl SourceLists {
         let clock = &*self.local.runtime.clock;
         let now = clock.monotonic();
         let sources = self.sources.all();
-        let awake =
+        let unpaused =
             sources.iter().filter(|tracked| tracked.health.lock().availability(now) != Availability::Paused);
-        let answers = awake.map(|tracked| async move {
+        let answers = unpaused.map(|tracked| async move {
             let held = timeout(clock, HOLDER_MAX, holds(tracked, context, reference)).await;
             matches!(held, Ok(Ok(true))).then(|| tracked.traits.label.clone())
         });
@@ -199,13 +210,13 @@ impl SourceLists {
     async fn ask_all<'a, T: Send>(
         &'a self,
         sources: &'a [Arc<TrackedSource>],
-        among: impl Fn(&TrackedSource) -> bool,
+        is_asked: impl Fn(&TrackedSource) -> bool,
         ask: impl Fn(&'a TrackedSource) -> BoxFuture<'a, Result<T, SourceError>>,
     ) -> Collected<T> {
         let clock = &*self.local.runtime.clock;
         let mut collected = Collected { lists: Vec::new(), problems: Vec::new() };
         let mut asked = Vec::new();
-        for tracked in sources.iter().filter(|tracked| among(tracked)) {
+        for tracked in sources.iter().filter(|tracked| is_asked(tracked)) {
             let began = clock.monotonic();
             let (availability, probe) = tracked.admit(began);
             if availability == Availability::Paused || tracked.is_left_out_of_lists(began) {

@@ -90,7 +90,7 @@ pub(crate) struct LookupError {
 
 impl LookupError {
     /// Whether the result may be different for `principal`.
-    pub(crate) fn is_of_another(&self, principal: &Principal) -> bool {
+    pub(crate) fn may_differ_for(&self, principal: &Principal) -> bool {
         self.denied.as_ref().is_some_and(|denied| denied != principal)
     }
 }
@@ -140,17 +140,17 @@ impl<T> From<TransferError> for Response<T> {
 /// The running lookups. A lookup is cancelled when no caller waits for it any more.
 pub(crate) type SharedLookups<T> = SingleFlight<LookupKey, Result<T, LookupError>>;
 
-/// The result of the running lookup for this key, or of a new one. With `together`, users share a lookup, unless a
-/// source refused the user who began it: other users may have access.
+/// The result of the running lookup for this key, or of a new one. With `is_shared_by_users`, users share a lookup,
+/// unless a source refused the user who began it: other users may have access.
 pub(crate) async fn look_up<T: Clone + Send + Sync>(
     running: &SharedLookups<T>,
     key: &LookupKey,
-    together: bool,
+    is_shared_by_users: bool,
     begin: impl Fn() -> BoxFuture<'static, Result<T, LookupError>>,
 ) -> Result<T, Error> {
-    if together {
+    if is_shared_by_users {
         match running.join(key.without_user(), &begin).await {
-            Err(error) if error.is_of_another(&key.context.principal) => {}
+            Err(error) if error.may_differ_for(&key.context.principal) => {}
             result => return result.map_err(|failed| failed.error),
         }
     }

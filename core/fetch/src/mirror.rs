@@ -155,13 +155,15 @@ impl Mirror {
                 Box::pin(async move { Ok((this.check_tag(&repository, &tag).await, began)) }) as _
             };
             let arrived = clock.monotonic();
-            let (outcome, began) = look_up(&self.under_way, &key, true, begin).await?;
+            let is_shared_by_users = true;
+            let (outcome, began) = look_up(&self.under_way, &key, is_shared_by_users, begin).await?;
             // A check that was running already may have missed a push. The requests that joined it share a second
             // check.
             if began >= arrived || self.find(&key, clock.monotonic()).is_some() {
                 return Ok(outcome);
             }
-            Ok(look_up(&self.under_way, &key, true, begin).await?.0)
+            let (outcome, _) = look_up(&self.under_way, &key, is_shared_by_users, begin).await?;
+            Ok(outcome)
         })
     }
 
@@ -205,16 +207,17 @@ impl Mirror {
                         "no list within {REFERRERS_WITHIN:?}"
                     ))))
                 };
-                let (outcome, holds) = match gathered.unwrap_or_else(late) {
+                let (outcome, valid_for) = match gathered.unwrap_or_else(late) {
                     Ok(()) => (Outcome::Current, upstream.fresh_for()),
                     Err(error) => {
                         tracing::debug!(%repository, %subject, %error, "fetching referrers from the upstream registry failed; listing the cached ones");
                         (Outcome::Unanswered, FAILURE_HOLDS)
                     }
                 };
-                self.known
-                    .load()
-                    .insert(key, Check { outcome: outcome.clone(), holds_until: clock.monotonic() + holds });
+                self.known.load().insert(
+                    key,
+                    Check { outcome: outcome.clone(), holds_until: clock.monotonic() + valid_for },
+                );
                 outcome
             }
         };
@@ -246,10 +249,10 @@ impl Mirror {
         let now = clock.monotonic();
         let took = now.saturating_sub(began);
         let key = LookupKey::manifest(&RequestContext::anonymous(repository), &Reference::Tag(tag.clone()));
-        let (outcome, holds) = match answer {
+        let (outcome, valid_for) = match answer {
             Ok(Some(digest)) => {
                 tracked.answered(took, "yes");
-                match self.point_mirrored(repository, tag, digest).await {
+                match self.update_tag(repository, tag, digest).await {
                     Ok(Outcome::Current) => (Outcome::Current, upstream.fresh_for()),
                     Ok(outcome) => (outcome, MOVING_HOLDS.min(upstream.fresh_for())),
                     Err(error) => {
@@ -260,7 +263,7 @@ impl Mirror {
             }
             Ok(None) => {
                 tracked.lacks(&key, now, took);
-                if has_copy && let Err(error) = self.drop_mirrored(repository, tag).await {
+                if has_copy && let Err(error) = self.delete_tag(repository, tag).await {
                     tracing::warn!(%repository, %tag, %error, "removing a tag that was deleted upstream failed; it stays in the cache");
                 }
                 (Outcome::Absent, tracked.traits.absence_holds)
@@ -281,12 +284,12 @@ impl Mirror {
         if outcome != Outcome::Moving {
             self.fetcher.successors.withdraw(repository, tag);
         }
-        self.known.load().insert(key, Check { outcome: outcome.clone(), holds_until: now + holds });
+        self.known.load().insert(key, Check { outcome: outcome.clone(), holds_until: now + valid_for });
         outcome
     }
 
     /// Sets a tag to a manifest, which is copied first if necessary, unless that would give up a complete image.
-    async fn point_mirrored(
+    async fn update_tag(
         self: &Arc<Self>,
         repository: &RepositoryName,
         tag: &Tag,
@@ -327,7 +330,7 @@ impl Mirror {
     }
 
     /// Deletes the copy of a tag that no longer exists upstream.
-    async fn drop_mirrored(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), Error> {
+    async fn delete_tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), Error> {
         let _changing = self.fetcher.local.lock_repository(repository).await;
         self.fetcher.successors.remove(repository, tag);
         let command = Command::DeleteTag { repository: repository.clone(), tag: tag.clone(), only_if: None };

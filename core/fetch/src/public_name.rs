@@ -27,20 +27,20 @@ pub fn is_docker(host: &str) -> bool {
 #[must_use]
 pub fn named(upstream: &str, context: &RequestContext) -> Option<UpstreamName> {
     let path = context.repository.as_str();
-    let is_this = |host: &str| {
+    let is_upstream = |host: &str| {
         upstream == host.to_ascii_lowercase().replace(':', "_") || (upstream == DOCKER && is_docker(host))
     };
-    let (inner, explicit) = match (&context.namespace, path.split_once('/')) {
-        (Some(namespace), _) if !is_this(namespace) => return None,
-        (_, Some((host, inner))) if is_this(host) => (inner, true),
+    let (remote_name, explicit) = match (&context.namespace, path.split_once('/')) {
+        (Some(namespace), _) if !is_upstream(namespace) => return None,
+        (_, Some((host, remote_name))) if is_upstream(host) => (remote_name, true),
         (Some(_), _) => (path, true),
         (None, first) if upstream == DOCKER && !first.is_some_and(|(first, _)| is_host(first)) => {
             (path, false)
         }
         (None, _) => return None,
     };
-    let library = if upstream == DOCKER && !inner.contains('/') { "library/" } else { "" };
-    let repository = RepositoryName::parse(&format!("{upstream}/{library}{inner}")).ok()?;
+    let library = if upstream == DOCKER && !remote_name.contains('/') { "library/" } else { "" };
+    let repository = RepositoryName::parse(&format!("{upstream}/{library}{remote_name}")).ok()?;
     Some(UpstreamName { repository, explicit })
 }
 

@@ -33,12 +33,13 @@ struct State {
     /// The hash of the blob from its start; `None` after it was finished.
     hasher: Option<Hasher>,
     /// The checksums of the windows that were added to `hasher`.
-    windows: Vec<Digest>,
+    checksums: Vec<Digest>,
     is_verified: bool,
     /// All bytes before this offset were returned in order.
     returned: u64,
-    /// The offset and the bytes of the last window.
-    window: (u64, Bytes),
+    /// The window that was fetched last, and its offset in the blob.
+    window: Bytes,
+    window_start: u64,
     transfer: Option<Transfer>,
 }
 
@@ -48,7 +49,7 @@ struct Transfer {
     /// The offset of the next byte.
     at: u64,
     /// Received bytes that were not used yet.
-    left: Bytes,
+    unused: Bytes,
 }
 
 /// A blob whose unverified bytes `open` gives from any offset on. Used by one client.
@@ -59,10 +60,11 @@ pub fn verified_blob(
 ) -> Blob {
     let state = State {
         hasher: Some(Hasher::new(digest.algorithm())),
-        windows: Vec::new(),
+        checksums: Vec::new(),
         is_verified: false,
         returned: 0,
-        window: (0, Bytes::new()),
+        window: Bytes::new(),
+        window_start: 0,
         transfer: None,
     };
     Blob::new(size, Arc::new(Reader { open: Box::new(open), digest, size, state: Mutex::new(state) }))
@@ -77,15 +79,16 @@ impl BlobRead for Reader {
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         let mut state = self.state.lock().await;
         let start = offset - offset % WINDOW_BYTES;
-        let in_order = offset <= state.returned;
-        self.hash_through(&mut state, if in_order { start + 1 } else { self.size }).await?;
-        if state.window.0 != start || state.window.1.is_empty() {
+        let is_in_order = offset <= state.returned;
+        self.hash_through(&mut state, if is_in_order { start + 1 } else { self.size }).await?;
+        if state.window_start != start || state.window.is_empty() {
             let bytes = self.fetch(&mut state, start).await?;
             let number = usize::try_from(start / WINDOW_BYTES).unwrap_or(usize::MAX);
-            if state.windows.get(number) != Some(&Digest::sha256(&bytes)) {
+            if state.checksums.get(number) != Some(&Digest::sha256(&bytes)) {
                 return Err(StoreError::Damaged(self.digest.clone()));
             }
-            state.window = (start, bytes);
+            state.window = bytes;
+            state.window_start = start;
         }
         state.take(offset, max).ok_or_else(|| StoreError::Io("a window of a blob was empty".into()))
     }
@@ -95,7 +98,7 @@ impl Reader {
     /// Hashes all windows that begin before `through`. If this includes the last one, also checks the digest.
     async fn hash_through(&self, state: &mut State, through: u64) -> Result<(), StoreError> {
         loop {
-            let start = state.windows.len() as u64 * WINDOW_BYTES;
+            let start = state.checksums.len() as u64 * WINDOW_BYTES;
             if start >= through.min(self.size) {
                 return Ok(());
             }
@@ -109,8 +112,9 @@ impl Reader {
                     return Err(damaged());
                 }
             }
-            state.windows.push(Digest::sha256(&bytes));
-            state.window = (start, bytes);
+            state.checksums.push(Digest::sha256(&bytes));
+            state.window = bytes;
+            state.window_start = start;
         }
     }
 
@@ -124,16 +128,18 @@ impl Reader {
         let end = self.size.min(start + WINDOW_BYTES);
         let mut window = BytesMut::new();
         while transfer.at < end {
-            if transfer.left.is_empty() {
+            if transfer.unused.is_empty() {
                 let next = transfer.body.try_next().await.map_err(failed)?;
-                transfer.left =
+                transfer.unused =
                     next.ok_or_else(|| StoreError::Io(format!("the blob {} ended early", self.digest)))?;
             }
-            let taken = transfer.left.len().min(usize::try_from(end - transfer.at).unwrap_or(usize::MAX));
-            window.extend_from_slice(&transfer.left.split_to(taken));
+            let taken = transfer.unused.len().min(usize::try_from(end - transfer.at).unwrap_or(usize::MAX));
+            window.extend_from_slice(&transfer.unused.split_to(taken));
             transfer.at += taken as u64;
         }
-        state.transfer = Some(transfer).filter(|transfer| transfer.at < self.size);
+        if transfer.at < self.size {
+            state.transfer = Some(transfer);
+        }
         Ok(window.freeze())
     }
 
@@ -141,7 +147,7 @@ impl Reader {
     async fn begin(&self, start: u64) -> Result<Transfer, SourceError> {
         let deleted = || SourceError::Refused(format!("the blob {} was deleted there", self.digest));
         let body = (self.open)(start).await?.ok_or_else(deleted)?;
-        Ok(Transfer { body, at: start, left: Bytes::new() })
+        Ok(Transfer { body, at: start, unused: Bytes::new() })
     }
 }
 
@@ -151,10 +157,12 @@ impl State {
         if offset > self.returned && !self.is_verified {
             return None;
         }
-        let (start, bytes) = &self.window;
-        let from = usize::try_from(offset.checked_sub(*start)?).ok()?;
-        let left = bytes.len().checked_sub(from).filter(|left| *left > 0)?;
-        let returned = bytes.slice(from..from + left.min(max));
+        let from = usize::try_from(offset.checked_sub(self.window_start)?).ok()?;
+        if from >= self.window.len() {
+            return None;
+        }
+        let length = (self.window.len() - from).min(max);
+        let returned = self.window.slice(from..from + length);
         if offset <= self.returned {
             self.returned = self.returned.max(offset + returned.len() as u64);
         }

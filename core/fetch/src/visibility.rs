@@ -107,15 +107,24 @@ impl Visibilities {
         self.upstream_with_credentials(repository)?;
         if let Some(known) = self.known.load().get(repository) {
             let is_recent = self.local.runtime.clock.monotonic() < known.checked_at + CHECK_HOLDS;
-            if is_recent || (known.is_public.is_some() && new.is_none()) {
+            let is_still_valid = known.is_public.is_some() && new.is_none();
+            if is_recent || is_still_valid {
                 return None;
             }
         }
         let view = self.local.view().ok()?;
-        view.member().ok()??;
+        // Visibility matters only in a swarm.
+        let Ok(Some(_)) = view.member() else { return None };
+        if let Some(new) = new {
+            return Some(new.clone());
+        }
         // Prefer a tagged manifest: registries delete untagged ones, which would look like a refusal.
-        let tagged = || Some(view.tags(repository, None, 1).ok()?.pop()?.1);
-        new.cloned().or_else(tagged).or_else(|| view.manifests(repository, None, 1).ok()?.pop())
+        if let Ok(mut tags) = view.tags(repository, None, 1)
+            && let Some((_, digest)) = tags.pop()
+        {
+            return Some(digest);
+        }
+        view.manifests(repository, None, 1).ok()?.pop()
     }
 
     fn upstream_with_credentials(&self, repository: &RepositoryName) -> Option<Arc<dyn Source>> {

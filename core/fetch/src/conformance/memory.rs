@@ -59,11 +59,14 @@ struct Calls {
 }
 
 /// A guard that counts a call as running until the guard is dropped.
-struct Counted<'a>(&'a MemorySource, (RequestContext, String));
+struct Counted<'a> {
+    source: &'a MemorySource,
+    key: (RequestContext, String),
+}
 
 impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        if let Some(calls) = self.0.state.lock().calls.get_mut(&self.1) {
+        if let Some(calls) = self.source.state.lock().calls.get_mut(&self.key) {
             calls.at_once -= 1;
         }
     }
@@ -145,7 +148,7 @@ impl MemorySource {
         calls.at_once += 1;
         calls.at_once_max = calls.at_once_max.max(calls.at_once);
         drop(state);
-        Counted(self, key)
+        Counted { source: self, key }
     }
 
     async fn pause(&self) {

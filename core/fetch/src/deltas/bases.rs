@@ -40,31 +40,32 @@ pub fn similar_layers(
     earlier: &[(u64, ImageManifest)],
 ) -> Vec<Descriptor> {
     let mut layers = new.layers.iter().enumerate();
-    let Some((place, wanted)) = layers.find(|(_, one)| one.digest == *layer && is_patchable(one)) else {
+    let Some((place, wanted)) =
+        layers.find(|(_, descriptor)| descriptor.digest == *layer && is_patchable(descriptor))
+    else {
         return Vec::new();
     };
-    let kept: HashSet<&Digest> = new.layers.iter().map(|one| &one.digest).collect();
+    let new_layers: HashSet<&Digest> = new.layers.iter().map(|descriptor| &descriptor.digest).collect();
     let mut ranked = Vec::new();
     for (time, image) in earlier {
-        for (other_place, other) in image.layers.iter().enumerate() {
-            let is_alike = is_patchable(other)
-                && compression(other) == compression(wanted)
-                && have_similar_sizes(other.size, wanted.size);
-            if is_alike && !kept.contains(&other.digest) {
+        for (base_place, base) in image.layers.iter().enumerate() {
+            let is_alike = is_patchable(base)
+                && compression(base) == compression(wanted)
+                && have_similar_sizes(base.size, wanted.size);
+            if is_alike && !new_layers.contains(&base.digest) {
                 let has_moved =
-                    other_place != place && image.layers.len() - other_place != new.layers.len() - place;
-                let difference = other.size.abs_diff(wanted.size);
-                ranked.push(((difference > wanted.size / 4, has_moved, Reverse(*time), difference), other));
+                    base_place != place && image.layers.len() - base_place != new.layers.len() - place;
+                let size_difference = base.size.abs_diff(wanted.size);
+                let is_resized = size_difference > wanted.size / 4;
+                // The lowest rank is the best.
+                let rank = (is_resized, has_moved, Reverse(*time), size_difference);
+                ranked.push((rank, base));
             }
         }
     }
     ranked.sort_by_key(|(rank, _)| *rank);
     let mut seen = HashSet::new();
-    ranked
-        .into_iter()
-        .filter(|(_, other)| seen.insert(&other.digest))
-        .map(|(_, other)| other.clone())
-        .collect()
+    ranked.into_iter().filter(|(_, base)| seen.insert(&base.digest)).map(|(_, base)| base.clone()).collect()
 }
 
 /// Whether a layer may be part of a delta. An encrypted layer may not, because a delta reveals both of its layers.
@@ -121,7 +122,7 @@ impl Deltas {
         let mut descriptors = Vec::new();
         for parent in view.referencing(repository, layer, PARENTS_MAX)? {
             let layers = image(&view, repository, &parent)?.into_iter().flat_map(|image| image.layers);
-            descriptors.extend(layers.filter(|one| one.digest == *layer));
+            descriptors.extend(layers.filter(|descriptor| descriptor.digest == *layer));
         }
         let is_allowed = !descriptors.is_empty() && descriptors.iter().all(is_patchable);
         if !is_allowed {

@@ -53,7 +53,7 @@ pub(crate) struct DeltaWriter {
     is_finished: bool,
 }
 
-struct Listed {
+struct CacheFile {
     path: PathBuf,
     written_ms: u64,
     bytes: u64,
@@ -139,7 +139,7 @@ impl DeltaCache {
         self.on_disk(create).await
     }
 
-    async fn remove_if(&self, is_unwanted: impl Fn(&Listed) -> bool) {
+    async fn remove_if(&self, is_unwanted: impl Fn(&CacheFile) -> bool) {
         for file in self.list().await.into_iter().filter(is_unwanted) {
             self.remove(file.path).await;
         }
@@ -147,19 +147,21 @@ impl DeltaCache {
 
     async fn remove(&self, path: PathBuf) -> bool {
         let removed = self.on_disk(move |disk| disk.remove(&path)).await;
-        if let Some(error) = removed.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound) {
+        if let Err(error) = &removed
+            && error.kind() != ErrorKind::NotFound
+        {
             tracing::warn!(%error, "removing a cached delta failed; retrying later");
         }
         removed.is_ok()
     }
 
     /// The files; none if the directory cannot be read, as before the first delta.
-    async fn list(&self) -> Vec<Listed> {
+    async fn list(&self) -> Vec<CacheFile> {
         let directory = self.directory.clone();
         let list = move |disk: &dyn Disk| {
             let describe = |path: PathBuf| {
                 let stat = disk.stat(&path).ok()?;
-                Some(Listed {
+                Some(CacheFile {
                     path,
                     written_ms: u64::try_from(stat.changed_ns / 1_000_000).ok()?,
                     bytes: stat.size,
@@ -175,7 +177,7 @@ impl DeltaCache {
     }
 }
 
-impl Listed {
+impl CacheFile {
     fn is_complete(&self) -> bool {
         self.path.extension().is_none() || self.has_suffix(PUSHED)
     }
@@ -257,12 +259,12 @@ impl Drop for DeltaWriter {
 impl Evictable for DeltaCache {
     fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
         Box::pin(async move {
-            let entry = |Listed { path, written_ms, bytes }| {
+            let entry = |CacheFile { path, written_ms, bytes }| {
                 let cache = self.clone();
                 let evict = Box::pin(async move { if cache.remove(path).await { bytes } else { 0 } });
                 CacheEntry { used_ms: written_ms, bytes, evict }
             };
-            self.list().await.into_iter().filter(Listed::is_complete).map(entry).collect()
+            self.list().await.into_iter().filter(CacheFile::is_complete).map(entry).collect()
         })
     }
 }
@@ -279,8 +281,8 @@ pub(crate) async fn trim(local: Weak<LocalStorage>, cache: Arc<DeltaCache>, stop
                 .view()
                 .is_ok_and(|view| view.blob_holders(&target, None, 1).is_ok_and(|holders| holders.is_empty()))
         };
-        let is_old = |file: &Listed| file.written_ms + KEPT_MS < clock.unix_ms();
-        let is_useless = |file: &Listed| !file.has_suffix(PUSHED) && file.target().is_none_or(is_gone);
+        let is_old = |file: &CacheFile| file.written_ms + KEPT_MS < clock.unix_ms();
+        let is_useless = |file: &CacheFile| !file.has_suffix(PUSHED) && file.target().is_none_or(is_gone);
         cache.remove_if(|file| file.is_complete() && (is_old(file) || is_useless(file))).await;
         drop(local);
         futures_util::future::select(clock.sleep(TRIM_EVERY), std::pin::pin!(stopping.requested())).await;

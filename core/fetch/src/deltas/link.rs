@@ -64,15 +64,16 @@ impl LinkMemory {
 
     fn set_speed(&self, speed: LinkSpeed) {
         let mut known = self.0.lock();
-        (known.speed, known.uses) = (speed, 0);
+        known.speed = speed;
+        known.uses = 0;
     }
 
     /// Updates the speed from a running transfer. `measured` is the result of [`LinkSamples::record`].
     pub fn note_samples(&self, now: Duration, samples: &LinkSamples, measured: Option<u64>) {
-        match measured {
-            _ if samples.was_fast(now) => self.set_speed(LinkSpeed::Fast),
-            Some(rate) => self.set_speed(LinkSpeed::Slow(rate)),
-            None => {}
+        if samples.was_fast(now) {
+            self.set_speed(LinkSpeed::Fast);
+        } else if let Some(rate) = measured {
+            self.set_speed(LinkSpeed::Slow(rate));
         }
     }
 
@@ -107,7 +108,9 @@ impl LinkMemory {
 
     /// Pauses deltas if the wait for a delta was longer than the transfer of the layer's `size` bytes would be.
     pub fn note_wait(&self, now: Duration, waited: Duration, size: u64) {
-        if matches!(self.speed(), LinkSpeed::Slow(rate) if waited > time_for(size, rate).max(WAIT_MIN)) {
+        if let LinkSpeed::Slow(rate) = self.speed()
+            && waited > time_for(size, rate).max(WAIT_MIN)
+        {
             self.pause_deltas(now);
         }
     }
@@ -158,12 +161,18 @@ impl LinkSamples {
         if current >= SLOW_RATE {
             self.fast_until = now + FAST_HOLDS;
         }
-        let is_of_link = std::mem::take(&mut self.held_up) < took / 4;
-        let earlier = std::mem::replace(&mut self.latest, is_of_link.then_some(current))?;
+
+        // A sample counts only if the link was the limit, and not this node. It takes two such samples in a row.
+        let held_up = std::mem::take(&mut self.held_up);
+        let is_limited_by_link = held_up < took / 4;
+        let earlier = self.latest;
+        self.latest = is_limited_by_link.then_some(current);
+        let earlier = earlier?;
         // A rate that still rises is not the link's: TCP slow start doubles the rate with each round trip.
         let is_steady = current <= earlier + earlier / 2;
-        Some(earlier.midpoint(current))
-            .filter(|rate| is_of_link && is_steady && *rate > 0 && !self.was_fast(now))
+        let rate = earlier.midpoint(current);
+        let is_slow = is_limited_by_link && is_steady && rate > 0 && !self.was_fast(now);
+        is_slow.then_some(rate)
     }
 
     /// Whether nothing arrived during the latest sample.

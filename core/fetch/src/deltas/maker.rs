@@ -98,13 +98,14 @@ impl Deltas {
         };
         loop {
             let is_offered = maker.making.lock().get(&pair).copied();
-            let stage = if is_offered.is_some() { Stage::Making } else { Stage::Complete };
-            if is_offered != Some(false)
-                && let Some(windows) = cache.read(&pair, stage, size, *offset).await
+            let is_being_made = is_offered.is_some();
+            let has_saved_too_little_yet = is_offered == Some(false);
+            let stage = if is_being_made { Stage::Making } else { Stage::Complete };
+            if !has_saved_too_little_yet && let Some(windows) = cache.read(&pair, stage, size, *offset).await
             {
                 return Ok(DeltaAnswer::Windows(windows));
             }
-            if is_offered.is_none() {
+            if !is_being_made {
                 // Answer without waiting, so that the receiver stops the download that the delta replaces.
                 return Ok(self.begin_delta(cache, repository, pair));
             }
@@ -129,8 +130,8 @@ impl Deltas {
                 continue;
             }
             let pair = Pair { base: base.clone(), target: request.digest.clone() };
-            let is_made = self.maker.making.lock().contains_key(&pair);
-            if is_made || cache.has(&pair).await {
+            let is_being_made = self.maker.making.lock().contains_key(&pair);
+            if is_being_made || cache.has(&pair).await {
                 return Ok(Some(pair));
             }
             if untried.is_none() && !self.is_declined(&pair) {
@@ -163,7 +164,7 @@ impl Deltas {
         let repository = repository.clone();
         self.local.runtime.spawn("make a delta", async move {
             let maker = &this.maker;
-let Pair { base, target } = &pair;
+            let Pair { base, target } = &pair;
             let _permit = maker.permits.acquire().await;
             match this.make_delta(&cache, &repository, &pair).await {
                 Ok(bytes) => {
@@ -194,7 +195,7 @@ let Pair { base, target } = &pair;
         };
         let base = open(&pair.base).await?;
         let target = open(&pair.target).await?;
-        let needed = (target.size / 100 * SAVED_PERCENT_MIN).min(SAVED_BYTES_MIN);
+        let saving_min = (target.size / 100 * SAVED_PERCENT_MIN).min(SAVED_BYTES_MIN);
         let mut writer = cache.create(pair, Stage::Making).await?;
         let mut encoder = Encoder::new(pair.base.as_str(), base.size, target.size);
         let mut written = 0;
@@ -214,8 +215,9 @@ let Pair { base, target } = &pair;
             let bytes = window.to_bytes();
             let covered = window.target.end;
             written += bytes.len() as u64;
-            is_offered |= written + needed <= covered;
-            if !is_offered && (written + needed > target.size || covered > TRIED_BYTES_MAX) {
+            is_offered |= written + saving_min <= covered;
+            let is_hopeless = written + saving_min > target.size || covered > TRIED_BYTES_MAX;
+            if !is_offered && is_hopeless {
                 return Err(MakeError::SmallSaving);
             }
             writer.append(bytes).await?;

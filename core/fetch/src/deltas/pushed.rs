@@ -83,14 +83,14 @@ impl PushedLayers {
         let pulled =
             self.deltas.local.view().ok().and_then(|view| view.blobs_of(&self.repository, PULLED_MAX).ok());
         for digest in pulled.into_iter().flatten() {
-            bases.extend(
-                self.deltas.local.blob_size(&self.repository, &digest).ok().map(|size| (digest, size)),
-            );
+            if let Ok(blob_size) = self.deltas.local.blob_size(&self.repository, &digest) {
+                bases.push((digest, blob_size));
+            }
         }
         if let Some(size) = size {
-            bases.retain(|(_, other)| have_similar_sizes(*other, size));
+            bases.retain(|(_, base_size)| have_similar_sizes(*base_size, size));
             // Sort in steps of 1% of the size. Within a step the newest stays first, since it has changed least.
-            bases.sort_by_key(|(_, other)| other.abs_diff(size) / (size / 100).max(1));
+            bases.sort_by_key(|(_, base_size)| base_size.abs_diff(size) / (size / 100).max(1));
         }
         bases
     }

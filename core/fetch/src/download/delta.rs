@@ -108,7 +108,9 @@ impl DeltaSwitch {
     pub(super) fn observe(&mut self, failover: &Failover, status: &Status<'_>) {
         let measured = self.link.record(status.now, status.total);
         let State::Measuring(due) = self.state else { return };
-        let is_first = self.memory.is_none();
+
+        // Update what is known about the link.
+        let is_first_observation = self.memory.is_none();
         let memory =
             self.memory.get_or_insert_with(|| match failover.sources[status.source].source.upstream() {
                 Some(_) => self.deltas.links.get_or_insert_with(status.sender, 0, Arc::default),
@@ -116,10 +118,12 @@ impl DeltaSwitch {
             });
         memory.note_samples(status.now, &self.link, measured);
         let rest = failover.size.saturating_sub(status.offset);
-        let remembered = if is_first { memory.rate_for_delta(status.now, rest) } else { None };
+        let remembered = if is_first_observation { memory.rate_for_delta(status.now, rest) } else { None };
         let is_fast = self.link.was_fast(status.now);
         let link_rate = if is_fast { 0 } else { measured.or(remembered).unwrap_or(self.link_rate) };
         self.link_rate = link_rate;
+
+        // Decide whether a delta is worth a request.
         let is_due = link_rate > 0 && due <= status.now && memory.allows_deltas(status.now);
         let Some(own_rate) = remembered.or(status.rate) else { return };
         if !is_due {
@@ -129,12 +133,14 @@ impl DeltaSwitch {
         let memory = memory.clone();
         // An exchange falls silent while the member that fetches for all waits for a delta. A node without a base then
         // asks too, only so that it waits with that member instead of turning to the distant sender itself.
-        let has_reason = !self.lacks_base || status.file.is_some() && self.link.is_silent();
+        let is_silent_exchange = status.file.is_some() && self.link.is_silent();
+        let has_reason = !self.lacks_base || is_silent_exchange;
         let is_unsupported =
             || self.deltas.unsupported.get(status.sender).is_some_and(|until| status.now < until);
         if !is_long || !has_reason || is_unsupported() {
             return;
         }
+
         let repository = failover.context.repository.clone();
         let digest = failover.digest.clone();
         let download = DeltaDownload {
@@ -144,7 +150,8 @@ impl DeltaSwitch {
             request: DeltaRequest { repository, digest, bases: Vec::new(), offset: status.offset },
             size: failover.size,
             arrived: self.arrived.clone(),
-            began: (status.now, status.offset),
+            began_at: status.now,
+            began_offset: status.offset,
             plain_rate: own_rate.clamp(1, link_rate),
             memory,
             outage: Arc::default(),
@@ -163,7 +170,8 @@ impl DeltaSwitch {
     pub(super) fn accept(&mut self, offer: Offer, now: Duration, offset: u64) -> Option<BlobStream> {
         match offer {
             Ok((download, batch)) if !self.link.was_fast(now) => {
-                (self.state, self.expected) = (State::Receiving, download.expected.clone());
+                self.state = State::Receiving;
+                self.expected.clone_from(&download.expected);
                 self.deltas.local.index_duties.build_here(&download.request.digest);
                 return Some(download.into_stream(batch, offset));
             }
@@ -171,7 +179,10 @@ impl DeltaSwitch {
                 self.state = State::Measuring(now + self.retry_after);
                 self.retry_after *= 2;
             }
-            Err(DeltaFailure::NoBase) => (self.lacks_base, self.state) = (true, State::Measuring(now)),
+            Err(DeltaFailure::NoBase) => {
+                self.lacks_base = true;
+                self.state = State::Measuring(now);
+            }
             Err(error) => {
                 tracing::debug!(%error, "no delta is used for a layer; downloading all of it");
                 self.state = State::Over;
@@ -186,7 +197,10 @@ impl DeltaSwitch {
             State::Measuring(_) | State::Asking(_) => State::Measuring(Duration::ZERO),
             State::Receiving | State::Over => State::Over,
         };
-        (self.link, self.link_rate, self.memory, self.expected) = Default::default();
+        self.link = LinkSamples::default();
+        self.link_rate = 0;
+        self.memory = None;
+        self.expected = None;
     }
 
     /// The minimum rate that another sender needs to take over. Without it, any sender would beat a delta that is still
@@ -210,7 +224,8 @@ impl DeltaSwitch {
 async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>, lacks_base: bool) -> Offer {
     if lacks_base {
         // The sender answers once its own delta has arrived.
-        return download.next_batch().await.and(Err(DeltaFailure::Unrequested));
+        download.next_batch().await?;
+        return Err(DeltaFailure::Unrequested);
     }
     let DeltaRequest { repository, digest, .. } = &download.request;
     download.request.bases = download.deltas.bases(repository, digest, DELTA_BASES_MAX).await?;
@@ -218,7 +233,10 @@ async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>, 
         return Err(DeltaFailure::NoBase);
     }
     download.expected = Some(download.deltas.expect(&download.request.repository, &download.request.digest));
-    let Some(file) = file else { return download.ask().await.map(|()| (download, Batch::default())) };
+    let Some(file) = file else {
+        download.ask().await?;
+        return Ok((download, Batch::default()));
+    };
     let is_shared = || file.upgrade().is_some_and(|file| file.received_by_neighbours() > 0);
     let pause = (!is_shared()).then(|| Pause::begin(&file));
     let clock = download.deltas.local.runtime.clock.clone();
@@ -243,13 +261,17 @@ struct Pause(Weak<dyn ArrivingFile>);
 
 impl Pause {
     fn begin(file: &Weak<dyn ArrivingFile>) -> Self {
-        file.upgrade().inspect(|file| file.set_paused(true));
+        if let Some(file) = file.upgrade() {
+            file.set_paused(true);
+        }
         Self(file.clone())
     }
 }
 
 impl Drop for Pause {
     fn drop(&mut self) {
-        self.0.upgrade().inspect(|file| file.set_paused(false));
+        if let Some(file) = self.0.upgrade() {
+            file.set_paused(false);
+        }
     }
 }

@@ -46,33 +46,34 @@ impl Failover {
     /// Finds a sender for the blob from `offset` on, after a sender of the source `failed` has stopped. Returns the
     /// position of its source too.
     ///
-    /// The other senders of the failed source come first, then the later sources. With `may_pass` (the failure may be
-    /// temporary), the failed source is retried for a while. `tried` lists its senders that have failed in this round.
+    /// The other senders of the failed source come first, then the later sources. If the failure `may_be_temporary`,
+    /// the failed source is retried for a while. `tried` lists its senders that have failed in this round.
     pub(super) async fn next_sender(
         &self,
         failed: usize,
         offset: u64,
-        may_pass: bool,
+        may_be_temporary: bool,
         tried: &mut Vec<Arc<str>>,
     ) -> Option<(usize, BlobSender)> {
         if offset >= self.size {
             return None;
         }
         let key = LookupKey::blob(&self.context, &self.digest);
-        let mut is_first = true;
-        let mut asks_again = may_pass;
-        let mut retries = self.attempts.retries(self.clock.monotonic());
+        let mut is_first_round = true;
+        let mut asks_failed_source = may_be_temporary;
+        let mut has_time_left = self.attempts.retries(self.clock.monotonic());
         loop {
-            if asks_again {
+            if asks_failed_source {
                 match self.ask(failed, offset, tried).await {
                     Ok(Some(sender)) => return Some((failed, sender)),
-                    Err(SourceError::Refused(_)) => asks_again = false,
+                    Err(SourceError::Refused(_)) => asks_failed_source = false,
                     Ok(None) | Err(_) => {}
                 }
             }
             // Ask only later sources: the earlier ones lacked the blob, and a member may be receiving it from this
             // node.
-            if std::mem::take(&mut is_first) {
+            if is_first_round {
+                is_first_round = false;
                 let rank = |source: usize| (self.sources[source].traits.kind, source);
                 let selection = Selection::of(&self.sources, &key, self.clock.monotonic());
                 for source in selection.candidates.iter().map(|candidate| candidate.source) {
@@ -84,9 +85,9 @@ impl Failover {
                     }
                 }
             } else {
-                retries = self.attempts.retries(self.clock.monotonic());
+                has_time_left = self.attempts.retries(self.clock.monotonic());
             }
-            if !(asks_again && retries) {
+            if !asks_failed_source || !has_time_left {
                 return None;
             }
             self.clock.sleep(RETRY_AFTER).await;

@@ -77,7 +77,8 @@ pub(super) struct SenderProgress {
     began: Duration,
     bytes: u64,
     /// When the download last had its share of the link, and its bytes by then.
-    served: (Duration, u64),
+    served_at: Duration,
+    served_bytes: u64,
     /// No trial begins earlier.
     judged_from: Duration,
     /// Whether the download has had a trial against this sender.
@@ -106,9 +107,17 @@ pub(super) enum Outcome {
 
 impl SenderProgress {
     pub(super) fn new(now: Duration, sender: Arc<str>, is_exchange: bool) -> Self {
-        let served = (now, 0);
         let judged_from = now + WINDOW;
-        Self { sender, is_exchange, began: now, bytes: 0, served, judged_from, was_tried: false }
+        Self {
+            sender,
+            is_exchange,
+            began: now,
+            bytes: 0,
+            served_at: now,
+            served_bytes: 0,
+            judged_from,
+            was_tried: false,
+        }
     }
 
     /// The average rate of the sender; `None` before its first bytes.
@@ -116,9 +125,20 @@ impl SenderProgress {
         (self.bytes > 0).then(|| rate(self.bytes, now.saturating_sub(self.began)))
     }
 
+    /// Records that the download has had its share of the link until `now`.
+    fn mark_served(&mut self, now: Duration) {
+        self.served_at = now;
+        self.served_bytes = self.bytes;
+    }
+
+    /// The rate since the download last had its share of the link.
+    fn rate_since_served(&self, now: Duration) -> u64 {
+        rate(self.bytes - self.served_bytes, now.saturating_sub(self.served_at))
+    }
+
     /// Postpones the next trial, because the node itself has delayed the download and the sender is not to blame.
     pub(super) fn interrupt(&mut self, now: Duration) {
-        self.served = (now, self.bytes);
+        self.mark_served(now);
         self.judged_from = self.judged_from.max(now + WINDOW);
     }
 }
@@ -142,32 +162,33 @@ impl Pace {
         while self.received.front().is_some_and(|(since, _)| *since + WINDOW <= now) {
             self.received.pop_front();
         }
-        let all = self.rate(now);
-        if all > self.expected(now) {
-            self.capacity = Some((now, all));
+        let node_rate = self.rate(now);
+        if node_rate > self.expected(now) {
+            self.capacity = Some((now, node_rate));
         }
-        let (since, before) = download.served;
-        if now >= since + WINDOW && rate(download.bytes - before, now - since) >= all / STARVED_PART {
-            download.served = (now, download.bytes);
+        if now >= download.served_at + WINDOW && download.rate_since_served(now) >= node_rate / STARVED_PART {
+            download.mark_served(now);
         }
     }
 
     /// Whether a download should try other senders now.
     pub(super) fn begin(&mut self, now: Duration, download: &SenderProgress) -> Option<Trial> {
-        let all = self.rate(now);
-        let (since, before) = download.served;
+        if now < self.trial_until {
+            return None;
+        }
+        let node_rate = self.rate(now);
         let turn = if download.is_exchange { TURN_IN_EXCHANGE } else { TURN };
         let has_lost =
             |(at, loser): &(Duration, Arc<str>)| *loser == download.sender && now < *at + LOSS_HOLDS;
         let is_due = now >= download.judged_from;
-        let own = || rate(download.bytes - before, now.saturating_sub(since));
-        let trial = if now < self.trial_until {
-            return None;
-        } else if is_due && all <= self.expected(now) / SLOW_PART {
-            Trial { baseline: all, is_measured: true }
-        } else if is_due && now >= since + turn {
-            Trial { baseline: own(), is_measured: true }
+        let trial = if is_due && node_rate <= self.expected(now) / SLOW_PART {
+            // The whole node receives slowly.
+            Trial { baseline: node_rate, is_measured: true }
+        } else if is_due && now >= download.served_at + turn {
+            // The link is fast, but this download gets almost nothing of it.
+            Trial { baseline: download.rate_since_served(now), is_measured: true }
         } else if !download.was_tried && !download.is_exchange && self.losers.iter().any(has_lost) {
+            // The sender has lost a trial of another download lately.
             Trial { baseline: 0, is_measured: false }
         } else {
             return None;
@@ -188,7 +209,7 @@ impl Pace {
         download.was_tried = true;
         if trial.is_measured {
             download.judged_from = now + RETRIED_AFTER;
-            download.served = (now, download.bytes);
+            download.mark_served(now);
         }
         match outcome {
             // An exchange has many senders, and remembers the slow ones itself.
@@ -219,15 +240,18 @@ impl Pace {
 }
 
 impl Trial {
-    /// Whether a sender with the rate `other` is better than the current one.
-    pub(super) fn is_won(self, now: Duration, download: &SenderProgress, other: u64) -> bool {
+    /// Whether a sender with the rate `challenger_rate` is better than the current one.
+    pub(super) fn is_won(self, now: Duration, download: &SenderProgress, challenger_rate: u64) -> bool {
         let passed = now.saturating_sub(download.began);
-        let beats = |rate: u64| other > rate.saturating_mul(WINNING_FACTOR);
+        let beats = |rate: u64| challenger_rate > rate.saturating_mul(WINNING_FACTOR);
         let beats_average = beats(rate(download.bytes, passed));
         // Behind a slow sender, pieces arrive in bursts. A pause between them is no reason for all members to go there.
         let has_begun = download.bytes > 0 || passed >= BEGUN_WITHIN || !download.is_exchange;
-        let is_fast = other >= ASSUMED_RATE / SLOW_PART;
-        beats(self.baseline) && (is_fast && self.is_measured || beats_average && (is_fast || has_begun))
+        let is_fast = challenger_rate >= ASSUMED_RATE / SLOW_PART;
+        if !beats(self.baseline) {
+            return false;
+        }
+        if is_fast { self.is_measured || beats_average } else { beats_average && has_begun }
     }
 }
 

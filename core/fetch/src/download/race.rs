@@ -45,7 +45,7 @@ pub(crate) struct Race {
     /// The offset of the next byte of the stream.
     offset: u64,
     /// The bytes that are in the file of the first sender.
-    held: u64,
+    file_bytes: u64,
     /// The senders that have failed since all were last asked.
     tried: Vec<Arc<str>>,
     trials: Trials,
@@ -70,8 +70,9 @@ struct Trials {
     arrived: Option<Arc<AtomicU64>>,
     file: Option<Weak<dyn ArrivingFile>>,
     /// The byte counts of this node and of its neighbours that were already passed to `Pace`.
-    recorded: (u64, u64),
-    /// When the download last ran. `held_up` sums the delays by this node since the last call of `excuse`.
+    recorded_own: u64,
+    recorded_of_neighbours: u64,
+    /// When the download last ran. `held_up` sums the delays by this node since the last call of `postpone`.
     active_at: Duration,
     held_up: Duration,
     round: Option<Round>,
@@ -123,7 +124,8 @@ impl Race {
             source,
             name: sender.name.clone(),
             progress: SenderProgress::new(now, sender.name.clone(), file.is_some()),
-            recorded: (arrived.as_ref().map_or(0, |bytes| bytes.load(Ordering::Relaxed)), 0),
+            recorded_own: arrived.as_ref().map_or(0, |bytes| bytes.load(Ordering::Relaxed)),
+            recorded_of_neighbours: 0,
             arrived,
             file: file.as_ref().map(Arc::downgrade),
             active_at: now,
@@ -132,8 +134,14 @@ impl Race {
             delta,
         };
         let current = Feed { source, sender, offset, is_delta: false };
-        let race =
-            Arc::new(Mutex::new(Self { current, winner: None, offset, held: 0, tried: Vec::new(), trials }));
+        let race = Arc::new(Mutex::new(Self {
+            current,
+            winner: None,
+            offset,
+            file_bytes: 0,
+            tried: Vec::new(),
+            trials,
+        }));
         let file = file.map(|file| Arc::new(RacedFile { file, race: race.clone() }) as Arc<dyn ArrivingFile>);
         let bytes = stream::try_unfold(race, |race| async move {
             let next = race.lock().await.next().await?;
@@ -151,7 +159,7 @@ impl Race {
             let next = tokio::select! {
                 biased;
                 next = self.current.sender.bytes.try_next() => next,
-                winner = self.trials.winner(self.offset.max(self.held)), if self.winner.is_none() => {
+                winner = self.trials.winner(self.offset.max(self.file_bytes)), if self.winner.is_none() => {
                     self.winner = Some(winner);
                     continue;
                 }
@@ -167,10 +175,10 @@ impl Race {
             self.trials.record(bytes.len() as u64);
             self.trials.failover.attempts.progressed(self.trials.active_at);
             // Skip the bytes that the previous sender delivered during the trial.
-            let known = usize::try_from(self.offset - self.current.offset).unwrap_or(usize::MAX);
+            let duplicate_bytes = usize::try_from(self.offset - self.current.offset).unwrap_or(usize::MAX);
             self.current.offset += bytes.len() as u64;
-            if known < bytes.len() {
-                bytes.advance(known);
+            if duplicate_bytes < bytes.len() {
+                bytes.advance(duplicate_bytes);
                 self.offset = self.current.offset;
                 return Ok(Some(bytes));
             }
@@ -189,7 +197,7 @@ impl Race {
         } else {
             self.tried.push(name.clone());
         }
-        let may_pass = match failover.sources[*failed].traits.kind {
+        let may_be_temporary = match failover.sources[*failed].traits.kind {
             SourceKind::Member | SourceKind::Cluster => true,
             SourceKind::Upstream if offset > 0 && matches!(error, SourceError::Unavailable(_)) => true,
             _ => *is_delta,
@@ -200,7 +208,7 @@ impl Race {
         let next = match on_trial {
             Some(feed) => feed,
             None => {
-                let next = failover.next_sender(failed, offset, may_pass, &mut self.tried).await;
+                let next = failover.next_sender(failed, offset, may_be_temporary, &mut self.tried).await;
                 let (source, sender) = next.ok_or_else(|| error.clone())?;
                 Feed { source, sender, offset, is_delta: false }
             }
@@ -219,14 +227,17 @@ impl Race {
     fn change_to(&mut self, next: Feed) {
         let trials = &mut self.trials;
         trials.failover.attempts.note_successor(&next.sender.name);
-        (trials.source, trials.name) = (next.source, next.sender.name.clone());
+        trials.source = next.source;
+        trials.name = next.sender.name.clone();
         trials.progress =
             SenderProgress::new(trials.failover.clock.monotonic(), next.sender.name.clone(), false);
-        (trials.arrived, trials.file) = (None, None);
+        trials.arrived = None;
+        trials.file = None;
         match &mut trials.delta {
             // What crosses the link is measured, not what is rebuilt from it.
             Some(delta) if next.is_delta => {
-                trials.recorded = (delta.arrived.load(Ordering::Relaxed), 0);
+                trials.recorded_own = delta.arrived.load(Ordering::Relaxed);
+                trials.recorded_of_neighbours = 0;
                 trials.arrived = Some(delta.arrived.clone());
             }
             Some(delta) => delta.restart(),
@@ -240,18 +251,19 @@ impl Trials {
     /// Called when the caller wants more bytes. The time since the last activity counts as a delay by this node.
     fn resume(&mut self) {
         let now = self.failover.clock.monotonic();
-        let held_up = now.saturating_sub(std::mem::replace(&mut self.active_at, now));
+        let held_up = now.saturating_sub(self.active_at);
+        self.active_at = now;
         self.held_up += held_up;
         if let Some(delta) = &mut self.delta {
             delta.hold_up(held_up);
         }
         if self.held_up > HELD_UP_MAX {
-            self.excuse(now);
+            self.postpone(now);
         }
     }
 
     /// Ends the running trials and postpones the next, because this node has caused the delay and not the sender.
-    fn excuse(&mut self, now: Duration) {
+    fn postpone(&mut self, now: Duration) {
         self.held_up = Duration::ZERO;
         self.progress.interrupt(now);
         self.end(Outcome::Void);
@@ -260,14 +272,17 @@ impl Trials {
     /// Records what has arrived. `streamed` bytes of it came in order.
     fn record(&mut self, streamed: u64) {
         self.active_at = self.failover.clock.monotonic();
-        let (own, of_neighbours) = self.recorded;
         let file = self.file.as_ref().and_then(Weak::upgrade);
-        self.recorded = (
-            self.arrived.as_ref().map_or(own + streamed, |bytes| bytes.load(Ordering::Relaxed)),
-            file.map_or(0, |file| file.received_by_neighbours()).max(of_neighbours),
-        );
-        let own = self.recorded.0.saturating_sub(own);
-        let of_neighbours = self.recorded.1 - of_neighbours;
+        let own_total = match &self.arrived {
+            Some(arrived) => arrived.load(Ordering::Relaxed),
+            None => self.recorded_own + streamed,
+        };
+        let neighbours_total =
+            file.map_or(0, |file| file.received_by_neighbours()).max(self.recorded_of_neighbours);
+        let own = own_total.saturating_sub(self.recorded_own);
+        let of_neighbours = neighbours_total - self.recorded_of_neighbours;
+        self.recorded_own = own_total;
+        self.recorded_of_neighbours = neighbours_total;
         self.downloads.pace.lock().record(self.active_at, &mut self.progress, own, of_neighbours);
     }
 
@@ -285,20 +300,22 @@ impl Trials {
                 let trial = self.downloads.pace.lock().begin(now, &self.progress);
                 self.round = trial.map(|trial| self.new_round(trial));
             }
-            if let Ok(Some(winner)) = timeout(&*clock, CHECK_EVERY, self.advance_or_patch(offset)).await {
+            if let Ok(Some(winner)) = timeout(&*clock, CHECK_EVERY, self.advance_or_take_delta(offset)).await
+            {
                 return winner;
             }
             if clock.monotonic() > now + CHECK_EVERY + HELD_UP_MAX {
-                self.excuse(clock.monotonic());
+                self.postpone(clock.monotonic());
             }
         }
     }
 
     fn observe_link(&mut self, offset: u64) {
         let now = self.active_at;
-        let (Some(delta), rate) = (&mut self.delta, self.progress.rate(now)) else { return };
-        let (total, file) =
-            (self.downloads.pace.lock().total, self.file.as_ref().filter(|file| file.strong_count() > 0));
+        let rate = self.progress.rate(now);
+        let Some(delta) = &mut self.delta else { return };
+        let total = self.downloads.pace.lock().total;
+        let file = self.file.as_ref().filter(|file| file.strong_count() > 0);
         delta.observe(
             &self.failover,
             &Status { now, source: self.source, sender: &self.name, file, offset, rate, total },
@@ -306,7 +323,7 @@ impl Trials {
     }
 
     /// Takes the next step of the round, unless the answer about a delta comes first.
-    async fn advance_or_patch(&mut self, offset: u64) -> Option<Feed> {
+    async fn advance_or_take_delta(&mut self, offset: u64) -> Option<Feed> {
         let Some(answer) = self.delta.as_ref().and_then(DeltaSwitch::answer) else {
             return self.advance(offset).await;
         };
@@ -333,7 +350,7 @@ impl Trials {
 
     fn new_round(&self, trial: Trial) -> Round {
         let is_exchange = self.file.as_ref().is_some_and(|file| file.strong_count() > 0);
-        // In an exchange, the member that has answered first may not be the slow one.
+        // In an exchange, many members send pieces, and the one that has answered first may not be the slow one.
         let tried = if is_exchange { Vec::new() } else { vec![self.name.clone()] };
         let candidates = self.failover.candidates(self.source, is_exchange);
         Round { trial, candidates, tried, best: None, step: Step::Next }
@@ -370,10 +387,13 @@ impl Trials {
                 let measured = challenger.measure(&failover).await;
                 round.tried.push(challenger.feed.sender.name.clone());
                 let now = failover.clock.monotonic();
-                let least = self.delta.as_ref().map_or(0, DeltaSwitch::rate_to_beat);
-                if measured.is_some_and(|rate| rate >= least && round.trial.is_won(now, &self.progress, rate))
+                let rate_to_beat = self.delta.as_ref().map_or(0, DeltaSwitch::rate_to_beat);
+                if measured
+                    .is_some_and(|rate| rate >= rate_to_beat && round.trial.is_won(now, &self.progress, rate))
                 {
-                    return self.end(Outcome::Won).inspect(|winner| self.on_win(winner));
+                    let winner = self.end(Outcome::Won)?;
+                    self.on_win(&winner);
+                    return Some(winner);
                 }
                 round.best = round.best.max(measured);
                 round.step = Step::Next;
@@ -424,7 +444,7 @@ fn ask(
     async move {
         let Failover { clock, sources, context, digest, size, attempts } = &*failover;
         let asking = sources[source].source.sender(context, digest, offset..*size, &tried, attempts);
-        let sender = timeout(&**clock, ANSWER_MAX, asking).await.ok()?.ok()??;
+        let Ok(Ok(Some(sender))) = timeout(&**clock, ANSWER_MAX, asking).await else { return None };
         Some(Feed { source, sender, offset, is_delta: false })
     }
     .boxed()
@@ -435,8 +455,8 @@ impl Challenger {
     async fn measure(&mut self, failover: &Failover) -> Option<u64> {
         let clock = &*failover.clock;
         while self.bytes < TRIAL_BYTES_MAX.min(failover.size - self.feed.offset) {
-            let left = (self.since + TRIAL_FOR).saturating_sub(clock.monotonic());
-            let Ok(next) = timeout(clock, left, self.feed.sender.bytes.next()).await else { break };
+            let time_left = (self.since + TRIAL_FOR).saturating_sub(clock.monotonic());
+            let Ok(next) = timeout(clock, time_left, self.feed.sender.bytes.next()).await else { break };
             let part = next?.ok()?;
             self.bytes += part.len() as u64;
             self.parts.push(part);
@@ -453,18 +473,18 @@ struct RacedFile {
 
 #[async_trait]
 impl ArrivingFile for RacedFile {
-    async fn grown(&self, held: u64) -> Option<u64> {
+    async fn grown(&self, file_bytes: u64) -> Option<u64> {
         let race = &mut *self.race.lock().await;
         race.trials.resume();
         tokio::select! {
             biased;
-            grown = self.file.grown(held) => {
+            grown = self.file.grown(file_bytes) => {
                 race.trials.record(0);
                 race.trials.failover.attempts.progressed(race.trials.active_at);
-                race.held = grown.unwrap_or(held);
+                race.file_bytes = grown.unwrap_or(file_bytes);
                 grown
             }
-            winner = race.trials.winner(held) => {
+            winner = race.trials.winner(file_bytes) => {
                 race.winner = Some(winner);
                 None
             }

@@ -72,7 +72,7 @@ pub(crate) struct Upload {
     id: Option<UploadId>,
     /// The length of the upload before this transfer.
     pub(crate) offset: u64,
-    is_kept: bool,
+    is_resumable: bool,
 }
 
 impl Upload {
@@ -84,10 +84,10 @@ impl Upload {
         size: u64,
     ) -> Option<Self> {
         let id = local.interrupted.take(repository, digest).await?;
-        let mut upload = Self { local: local.clone(), id: Some(id.clone()), offset: 0, is_kept: true };
+        let mut upload = Self { local: local.clone(), id: Some(id.clone()), offset: 0, is_resumable: true };
         upload.offset = local.interrupted.settle(&id).await.map_or(size, |status| status.offset);
-        upload.is_kept = upload.offset < size;
-        upload.is_kept.then_some(upload)
+        upload.is_resumable = upload.offset < size;
+        upload.is_resumable.then_some(upload)
     }
 }
 
@@ -95,9 +95,9 @@ impl Drop for Upload {
     fn drop(&mut self) {
         let Some(id) = self.id.take() else { return };
         let interrupted = self.local.interrupted.clone();
-        let is_kept = self.is_kept;
+        let is_resumable = self.is_resumable;
         self.local.runtime.spawn("end an unfinished download", async move {
-            if is_kept { interrupted.keep(&id).await } else { interrupted.delete(&id).await }
+            if is_resumable { interrupted.keep(&id).await } else { interrupted.delete(&id).await }
         });
     }
 }
@@ -143,7 +143,7 @@ impl Transfer {
         };
         let Some(id) = upload.id.clone() else { return Err(StoreError::UploadUnknown.into()) };
         let received = self.receive(&id, &upload, allocation).await;
-        upload.is_kept &= matches!(
+        upload.is_resumable &= matches!(
             received,
             Err(TransferError::Source(SourceError::Unavailable(_) | SourceError::Refused(_)))
         );
@@ -163,7 +163,7 @@ impl Transfer {
             Err(error) => return Err(error.into()),
         };
         upload.id = None;
-        self.opened(size).await
+        self.open_stored(size).await
     }
 
     fn allocate(&self) -> BoxFuture<'static, Result<Allocation, Error>> {
@@ -176,12 +176,12 @@ impl Transfer {
     }
 
     /// Shrinks the allocation to the bytes after `received`. Fails if it was revoked for something more important.
-    fn advance(&self, allocation: &mut Allocation, received: u64) -> Result<(), Error> {
+    fn shrink_allocation(&self, allocation: &mut Allocation, received: u64) -> Result<(), Error> {
         allocation.resize(self.size.unwrap_or(0).saturating_sub(received));
         if allocation.is_revoked() { Err(Error::DiskFull) } else { Ok(()) }
     }
 
-    async fn opened(&mut self, size: u64) -> Result<Blob, TransferError> {
+    async fn open_stored(&mut self, size: u64) -> Result<Blob, TransferError> {
         let blob = self.local.blobs.open(&self.digest).await?;
         let blob = blob.filter(|blob| blob.size == size).ok_or_else(|| {
             Error::Unavailable(format!(
@@ -206,9 +206,9 @@ impl Transfer {
         while held < size {
             let Some(more) = stall.wait(held, file.grown(held)).await? else { return Ok(None) };
             held = more;
-            self.advance(allocation, held)?;
+            self.shrink_allocation(allocation, held)?;
             if let Some(download) = &self.download {
-                download.grew(held);
+                download.file_grew(held);
                 self.check_readers(download)?;
             }
         }
@@ -221,7 +221,7 @@ impl Transfer {
             return Ok(None);
         }
         file.taken();
-        self.opened(size).await.map(Some)
+        self.open_stored(size).await.map(Some)
     }
 
     /// Fails if nobody reads the blob any more.
@@ -238,10 +238,10 @@ impl Transfer {
     fn begin(&self) -> BoxFuture<'static, Result<Upload, Error>> {
         let algorithm = self.digest.algorithm();
         // Only readable downloads from an upstream registry are resumed: see `SourceRequest::request_blob`.
-        let is_kept = self.download.is_some() && self.tracked.source.upstream().is_some();
+        let is_resumable = self.download.is_some() && self.tracked.source.upstream().is_some();
         let new = NewUpload {
             repository: self.repository.clone(),
-            subject: if is_kept {
+            subject: if is_resumable {
                 download_subject(&self.digest)
             } else {
                 shortened(&self.tracked.traits.label)
@@ -252,7 +252,7 @@ impl Transfer {
         let local = self.local.clone();
         let begin = async move {
             let id = local.blobs.begin(new).await?;
-            Ok(Upload { local, id: Some(id), offset: 0, is_kept })
+            Ok(Upload { local, id: Some(id), offset: 0, is_resumable })
         };
         let local = self.local.clone();
         async move { local.detached("source upload", begin).await }.boxed()
@@ -296,17 +296,17 @@ impl Transfer {
                 self.check_readers(download)?;
             }
             // The store allocates for each write itself.
-            self.advance(&mut allocation, received)?;
+            self.shrink_allocation(&mut allocation, received)?;
             writer.write(part).await.map_err(|error| match error {
                 StoreError::TooLarge { .. } => {
                     damaged(format!("the blob {} exceeds `uploads.bytes_max`", self.digest))
                 }
                 error => error.into(),
             })?;
-            if upload.is_kept && clock.monotonic() > recorded_at + RECORD_EVERY {
+            if upload.is_resumable && clock.monotonic() > recorded_at + RECORD_EVERY {
                 writer.close().await?;
-                (writer, recorded_at) =
-                    (self.local.blobs.append(id, Some(received)).await?, clock.monotonic());
+                writer = self.local.blobs.append(id, Some(received)).await?;
+                recorded_at = clock.monotonic();
             }
         }
         writer.close().await?;
@@ -349,12 +349,12 @@ impl StallTimer {
                 self.progress = progress;
                 self.until = self.clock.monotonic() + self.within;
             }
-            let left = self.until.saturating_sub(self.clock.monotonic());
-            if left.is_zero() {
+            let time_left = self.until.saturating_sub(self.clock.monotonic());
+            if time_left.is_zero() {
                 let what = format!("the download of the blob {} stalled after {received} bytes", self.digest);
                 return Err(TransferError::Source(SourceError::Unavailable(what)));
             }
-            if let Ok(next) = timeout(&*self.clock, left, &mut next).await {
+            if let Ok(next) = timeout(&*self.clock, time_left, &mut next).await {
                 return Ok(next);
             }
             // Check again after a timeout: bytes may have arrived out of order.

@@ -59,7 +59,7 @@ impl Fetcher {
 
     /// Stores a manifest of a source, without what it references.
     pub async fn keep_copy(&self, repository: &RepositoryName, manifest: &Manifest) -> Result<(), Error> {
-        let put = self.copied(repository, manifest.clone())?;
+        let put = self.put_command(repository, manifest.clone())?;
         self.store_copy(put).await
     }
 
@@ -78,7 +78,7 @@ impl Fetcher {
         Ok(())
     }
 
-    fn copied(&self, repository: &RepositoryName, manifest: Manifest) -> Result<PutManifest, Error> {
+    fn put_command(&self, repository: &RepositoryName, manifest: Manifest) -> Result<PutManifest, Error> {
         let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
             .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
         let Manifest { digest, bytes, .. } = manifest;
@@ -129,7 +129,7 @@ impl Fetcher {
         purpose: Purpose,
     ) -> Result<(), Error> {
         let reference = Reference::Digest(digest.clone());
-        let (manifest, held) = match self.local.manifest(&context.repository, &reference).await {
+        let (manifest, is_stored) = match self.local.manifest(&context.repository, &reference).await {
             // Treat the manifest as not stored, because a full disk may have refused it.
             Err(Error::ManifestUnknown) if self.sources.is_mirrored(&context.repository) => {
                 (self.missing_manifest(context, &reference).await?.0, false)
@@ -137,7 +137,7 @@ impl Fetcher {
             Err(Error::ManifestUnknown) => (self.manifest(context, &reference).await?.content, false),
             here => (here?.0, true),
         };
-        let put = self.copied(&context.repository, manifest)?;
+        let put = self.put_command(&context.repository, manifest)?;
         let facts = put.facts.clone();
         match purpose {
             Purpose::Push => {
@@ -147,7 +147,7 @@ impl Fetcher {
             // The manifest is stored first: it has the sizes of the blobs, so that clients can read them while they are
             // copied.
             Purpose::Copy => {
-                if !held {
+                if !is_stored {
                     self.store_copy(put).await?;
                 }
                 self.adopt_references(context.clone(), facts, depth, purpose).await

@@ -24,7 +24,8 @@ impl Fetcher {
             let without_copies = RequestContext { host: None, ..context.clone() };
             let mut engines = self.sources.of(&context.repository);
             engines.retain(|source| source.traits().kind == SourceKind::Engine);
-            let own = || async { EngineImage::latest(&engines, &without_copies, tag).await.ok().flatten() };
+            let local_build =
+                || async { EngineImage::latest(&engines, &without_copies, tag).await.ok().flatten() };
             let digest = match names.latest_build(&context.repository, tag).await {
                 Ok(LatestBuild::None) => return Ok(None),
                 Ok(LatestBuild::Withdrawn) => {
@@ -32,11 +33,11 @@ impl Fetcher {
                     self.unless_unreachable(&context.repository, Some(reference), found).await?.content.digest
                 }
                 // This machine may have a build that it does not offer to the others.
-                Ok(LatestBuild::Found { manifest, built_ms }) => own()
-                    .await
-                    .filter(|own| own.built_ms > built_ms)
-                    .map_or(manifest, |own| own.manifest.digest),
-                Err(error) => own().await.ok_or(error)?.manifest.digest,
+                Ok(LatestBuild::Found { manifest, built_ms }) => match local_build().await {
+                    Some(image) if image.built_ms > built_ms => image.manifest.digest,
+                    _ => manifest,
+                },
+                Err(error) => local_build().await.ok_or(error)?.manifest.digest,
             };
             Ok(Some(Reference::Digest(digest)))
         })

@@ -67,17 +67,27 @@ pub(super) struct Decision {
     queue: VecDeque<Candidate>,
     under_way: Vec<Candidate>,
     /// The source that was asked last.
-    latest: Option<usize>,
-    next_at: Option<Duration>,
+    last_asked: Option<usize>,
+    /// When the next source is asked as well.
+    hedge_at: Option<Duration>,
+    /// The source from which the content is being copied.
     promised: Option<usize>,
-    absent: bool,
+    is_known_absent: bool,
 }
 
 impl Decision {
-    /// A lookup at `candidates`. `absent` is true if a source that is not among them is known not to have the content.
-    pub(super) fn new(candidates: impl IntoIterator<Item = Candidate>, absent: bool) -> Self {
+    /// A lookup at `candidates`. `is_known_absent` is true if a source that is not among them is known not to have
+    /// the content.
+    pub(super) fn new(candidates: impl IntoIterator<Item = Candidate>, is_known_absent: bool) -> Self {
         let queue = candidates.into_iter().collect();
-        Self { queue, under_way: Vec::new(), latest: None, next_at: None, promised: None, absent }
+        Self {
+            queue,
+            under_way: Vec::new(),
+            last_asked: None,
+            hedge_at: None,
+            promised: None,
+            is_known_absent,
+        }
     }
 
     /// Handles `input` at the monotonic time `now`.
@@ -86,16 +96,17 @@ impl Decision {
         match input {
             Input::Start => self.ask_next(now, &mut outputs),
             Input::Time => {
-                if self.next_at.is_some_and(|at| at <= now) {
+                if self.hedge_at.is_some_and(|at| at <= now) {
                     self.ask_next(now, &mut outputs);
                 }
             }
             Input::Answer(source, answer) => self.answer(now, source, answer, &mut outputs),
         }
-        if let Some(at) = self.next_at {
+        if let Some(at) = self.hedge_at {
             outputs.push(Output::WaitUntil(at));
         } else if self.under_way.is_empty() && !matches!(outputs.last(), Some(Output::Done(_))) {
-            outputs.push(Output::Done(if self.absent { Outcome::Absent } else { Outcome::Unanswered }));
+            let outcome = if self.is_known_absent { Outcome::Absent } else { Outcome::Unanswered };
+            outputs.push(Output::Done(outcome));
         }
         outputs
     }
@@ -121,26 +132,27 @@ impl Decision {
                 self.under_way.remove(at);
                 outputs.extend(self.under_way.drain(..).map(|other| Output::Cancel(other.source)));
                 self.queue.clear();
-                self.next_at = None;
+                self.hedge_at = None;
                 outputs.push(Output::Done(Outcome::Won(source)));
             }
             Answer::Promise => {
                 let candidate = self.under_way.remove(at);
-                for other in std::mem::replace(&mut self.under_way, vec![candidate]).into_iter().rev() {
+                let cancelled = std::mem::replace(&mut self.under_way, vec![candidate]);
+                for other in cancelled.into_iter().rev() {
                     outputs.push(Output::Cancel(other.source));
                     self.queue.push_front(other);
                 }
                 self.promised = Some(source);
-                self.next_at = None;
+                self.hedge_at = None;
             }
             Answer::No | Answer::Nothing => {
                 self.under_way.remove(at);
-                self.absent |= answer == Answer::No;
+                self.is_known_absent |= answer == Answer::No;
                 if self.promised == Some(source) {
                     self.promised = None;
                 }
                 // A late answer must not cut short the time of the source that was asked in its place.
-                if self.latest == Some(source) || self.next_at.is_none() {
+                if self.last_asked == Some(source) || self.hedge_at.is_none() {
                     self.ask_next(now, outputs);
                 }
             }
@@ -151,13 +163,13 @@ impl Decision {
         if self.promised.is_some() {
             return;
         }
-        self.next_at = None;
+        self.hedge_at = None;
         let Some(candidate) = self.queue.pop_front() else { return };
         outputs.push(Output::Ask(candidate.source));
         self.under_way.push(candidate);
-        self.latest = Some(candidate.source);
+        self.last_asked = Some(candidate.source);
         if !self.queue.is_empty() {
-            self.next_at = Some(now.saturating_add(candidate.alone_for));
+            self.hedge_at = Some(now.saturating_add(candidate.alone_for));
         }
     }
 }

@@ -79,8 +79,8 @@ impl Fetcher {
             Reference::Digest(_) => None,
         };
         let won = self.manifest(context, known.as_ref().unwrap_or(reference)).await?;
-        let from_member = self.sources.is_member(won.source) && !self.local.settings.read_only;
-        if from_member || self.sources.is_mirrored(&context.repository) {
+        let keeps_copy_of_member = self.sources.is_member(won.source) && !self.local.settings.read_only;
+        if keeps_copy_of_member || self.sources.is_mirrored(&context.repository) {
             self.cache_manifest(&context.repository, &won.content).await?;
         }
         Ok((won.content, won.source))
@@ -95,7 +95,7 @@ impl Fetcher {
         match self.keep_copy(repository, manifest).await {
             // It is served without being stored.
             Err(Error::DiskFull) => Ok(()),
-            kept => kept,
+            result => result,
         }
     }
 

@@ -27,7 +27,7 @@ impl InPlace {
     }
 
     /// Records a read error for the source, and returns an error that names the source.
-    fn told(&self, error: StoreError) -> StoreError {
+    fn record_error(&self, error: StoreError) -> StoreError {
         let problem = verify::of_read(error, &self.digest);
         let label = &self.tracked.traits.label;
         let message = format!("{label}: {problem}");
@@ -39,7 +39,7 @@ impl InPlace {
 #[async_trait]
 impl BlobRead for InPlace {
     fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
-        Some(self.blob.try_read(offset, max)?.map_err(|error| self.told(error)))
+        Some(self.blob.try_read(offset, max)?.map_err(|error| self.record_error(error)))
     }
 
     fn verifies_ranges(&self) -> bool {
@@ -47,6 +47,6 @@ impl BlobRead for InPlace {
     }
 
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
-        self.blob.read(offset, max).await.map_err(|error| self.told(error))
+        self.blob.read(offset, max).await.map_err(|error| self.record_error(error))
     }
 }

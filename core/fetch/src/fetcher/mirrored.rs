@@ -21,7 +21,8 @@ impl Fetcher {
         if matches!(reference, Reference::Digest(_)) && self.sources.is_mirrored(&context.repository) {
             let key = LookupKey::manifest(context, reference);
             let begin = || self.clone().copy_mirrored(key.clone()).boxed();
-            return look_up(&self.mirrored, &key, !self.sources.is_private(), begin).await;
+            let is_shared_by_users = !self.sources.is_private();
+            return look_up(&self.mirrored, &key, is_shared_by_users, begin).await;
         }
         let (manifest, source) = self.manifest_elsewhere(context, reference).await?;
         Ok((manifest, Origin::Source(source)))
@@ -31,14 +32,14 @@ impl Fetcher {
     /// that arrives during the write would download it again.
     async fn copy_mirrored(self: Arc<Self>, key: LookupKey) -> Result<(Manifest, Origin), LookupError> {
         let repository = &key.context.repository;
-        let ours = |error| LookupError { error, denied: None };
+        let local_error = |error| LookupError { error, denied: None };
         // An earlier copy may have ended since the caller looked.
         match self.local.manifest(repository, &key.reference).await {
             Err(Error::ManifestUnknown) => {}
-            here => return here.map_err(ours),
+            here => return here.map_err(local_error),
         }
         let won = self.begin(&key, &ask_for_manifest(&key.reference)).await?;
-        self.cache_manifest(repository, &won.content).await.map_err(ours)?;
+        self.cache_manifest(repository, &won.content).await.map_err(local_error)?;
         Ok((won.content, Origin::Source(won.source)))
     }
 }

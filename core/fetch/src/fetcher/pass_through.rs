@@ -104,7 +104,7 @@ impl Fetcher {
             let ask: Ask<SourceStream> =
                 Arc::new(move |request: SourceRequest| request.stream(digest.clone(), offset).boxed());
             let lookup = RunningLookup::run(local.clone(), downloads.clone(), sources.clone(), key, ask);
-            Box::pin(async move { lookup.await.map_err(|refused| refused.error) })
+            Box::pin(async move { lookup.await.map_err(|failure| failure.error) })
         })
     }
 }
@@ -139,11 +139,14 @@ impl PassThrough {
         let end = self.end.load(Ordering::Relaxed).max(offset + 1);
         // Only the whole blob can be verified, so a range that reaches the held-back end is read from offset 0.
         let start = if end <= self.size.saturating_sub(HELD_BACK_BYTES) { offset } else { 0 };
-        let fits = |cursor: &Cursor| {
-            cursor.start() <= offset
-                && if start == 0 { cursor.hasher.is_some() } else { start <= cursor.stream.offset }
+        let is_reusable = |cursor: &Cursor| {
+            if cursor.start() > offset {
+                return false;
+            }
+            // Only a stream that began at offset 0 has a hasher.
+            if start == 0 { cursor.hasher.is_some() } else { start <= cursor.stream.offset }
         };
-        let cursor = match slot.take().filter(fits) {
+        let cursor = match slot.take().filter(is_reusable) {
             Some(cursor) => slot.insert(cursor),
             None => {
                 let opened =
@@ -180,25 +183,30 @@ impl Cursor {
     /// Replaces `latest` with the next bytes that may be served, which may be none.
     async fn advance(&mut self, digest: &Digest, served: Option<&Served>) -> Result<(), SourceError> {
         let part = self.stream.bytes.next().await.ok_or_else(|| damaged(digest))??;
-        let before = self.stream.offset;
+        let part_start = self.stream.offset;
         let size = self.stream.size;
-        let until = |offset: u64| {
-            usize::try_from(offset.saturating_sub(before)).unwrap_or(usize::MAX).min(part.len())
+        let position_in_part = |offset: u64| {
+            usize::try_from(offset.saturating_sub(part_start)).unwrap_or(usize::MAX).min(part.len())
         };
         self.stream.offset += part.len() as u64;
         let mut is_right = self.stream.offset <= size;
         if let Some(hasher) = &mut self.hasher {
-            let (first, rest) = part.split_at(until(served.map_or(0, |served| served.bytes)));
-            hasher.update(first);
-            if let Some(served) =
-                served.filter(|served| !first.is_empty() && served.bytes <= self.stream.offset)
+            // What the client got from the abandoned download must equal the same bytes of this stream.
+            let served_end = position_in_part(served.map_or(0, |served| served.bytes));
+            let (served_part, rest) = part.split_at(served_end);
+            hasher.update(served_part);
+            if let Some(served) = served
+                && !served_part.is_empty()
+                && served.bytes <= self.stream.offset
             {
                 is_right &= hasher.clone().finish() == served.digest;
             }
             hasher.update(rest);
             if self.stream.offset == size {
                 let is_intact = hasher.clone().finish() == *digest;
-                self.stream.verdict.take().into_iter().for_each(|verdict| verdict(is_intact));
+                if let Some(verdict) = self.stream.verdict.take() {
+                    verdict(is_intact);
+                }
                 is_right &= is_intact;
             }
         }
@@ -209,9 +217,9 @@ impl Cursor {
             self.held_back.extend_from_slice(&part);
             self.latest = std::mem::take(&mut self.held_back).into();
         } else {
-            let open = until(size.saturating_sub(HELD_BACK_BYTES));
-            self.held_back.extend_from_slice(&part[open..]);
-            self.latest = part.slice(..open);
+            let held_back_start = position_in_part(size.saturating_sub(HELD_BACK_BYTES));
+            self.held_back.extend_from_slice(&part[held_back_start..]);
+            self.latest = part.slice(..held_back_start);
         }
         Ok(())
     }

@@ -142,16 +142,16 @@ impl SourceRequest {
         {
             return Response::Broken(Error::DiskFull);
         }
-        match self.arrive(blob, digest.clone(), resumed) {
+        match self.begin_receiving(blob, digest.clone(), resumed) {
             Ok(Arriving::Readable(download)) => Response::Good(Found::Arriving(download)),
-            Ok(Arriving::Unread(stored)) => promise_content(stored, digest),
+            Ok(Arriving::Withheld(stored)) => promise_content(stored, digest),
             Err(error) => error.into(),
         }
     }
 
     /// Begins to receive a blob from another node. It can be read meanwhile if it is not small, and no wrong bytes were
     /// received for its digest recently.
-    fn arrive(
+    fn begin_receiving(
         self,
         blob: StreamedBlob,
         digest: Digest,
@@ -198,14 +198,16 @@ impl SourceRequest {
             resumed,
             ..self.transfer(digest.clone(), true, Some(size), bytes)
         };
+
+        // Such a blob is stored and verified before any client reads it.
         if is_small || is_suspect {
             if let Some(file) = &transfer.file {
                 file.awaited();
             }
-            let taken = async move {
-                let taken = transfer.run().await;
-                verdict(!matches!(&taken, Err(TransferError::Source(SourceError::Damaged(_)))));
-                taken.map_err(|error| match error {
+            let storing = async move {
+                let stored = transfer.run().await;
+                verdict(!matches!(&stored, Err(TransferError::Source(SourceError::Damaged(_)))));
+                stored.map_err(|error| match error {
                     // Other nodes of the same source may have the right bytes, so the source stays healthy.
                     TransferError::Source(error) => {
                         TransferError::Source(SourceError::Refused(error.to_string()))
@@ -213,8 +215,10 @@ impl SourceRequest {
                     ours => ours,
                 })
             };
-            return Ok(Arriving::Unread(taken.boxed()));
+            return Ok(Arriving::Withheld(storing.boxed()));
         }
+
+        // Any other blob is received in the background, and clients read along.
         if let Some(download) = downloads.find(&repository, &digest) {
             // Another request began a transfer meanwhile.
             return Ok(Arriving::Readable(download));
@@ -226,19 +230,19 @@ impl SourceRequest {
         let runtime = local.runtime.clone();
         let followed = download.clone();
         runtime.spawn("blob from another node", async move {
-            let mut taken = transfer.run().await;
-            if taken.is_ok()
+            let mut stored = transfer.run().await;
+            if stored.is_ok()
                 && let Err(error) = link_joined(&local, &followed, &repository, &digest).await
             {
-                taken = Err(error.into());
+                stored = Err(error.into());
             }
-            let damaged = matches!(&taken, Err(TransferError::Source(SourceError::Damaged(_))));
-            verdict(!damaged);
-            if damaged {
+            let is_damaged = matches!(&stored, Err(TransferError::Source(SourceError::Damaged(_))));
+            verdict(!is_damaged);
+            if is_damaged {
                 downloads.suspect(&digest, local.runtime.clock.monotonic());
             }
             downloads.remove(&repository, &digest);
-            followed.ended(taken.inspect_err(|error| {
+            followed.ended(stored.inspect_err(|error| {
                 if is_disk_full(error) {
                     return;
                 }
@@ -288,9 +292,9 @@ impl SourceRequest {
             }
             Ok(Some(SourceBlob::Foreign { size, bytes })) => self.transfer(digest, true, size, bytes),
             Ok(Some(SourceBlob::Streamed(blob))) => {
-                return match self.arrive(blob, digest, resumed) {
+                return match self.begin_receiving(blob, digest, resumed) {
                     Ok(Arriving::Readable(download)) => Response::Promise(size_once_whole(download)),
-                    Ok(Arriving::Unread(stored)) => promise_size(stored),
+                    Ok(Arriving::Withheld(stored)) => promise_size(stored),
                     Err(error) => error.into(),
                 };
             }
@@ -319,19 +323,23 @@ impl SourceRequest {
         };
         let has_file = blob.file.is_some();
         let StreamedBlob { size, from, bytes, verdict, attempts, .. } = blob;
-        let mut first = (BlobSender { name: from, bytes }, 0);
+        let mut first_sender = BlobSender { name: from, bytes };
+        let mut start = 0;
         // Ask for a plain stream to start at an offset, or to avoid an arriving file, which takes disk space too.
         if (offset > 0 || has_file)
             && let Ok(Some(sender)) = source.sender(context, &digest, offset..size, &[], &attempts).await
         {
-            first = (sender, offset);
+            first_sender = sender;
+            start = offset;
         }
         let clock = self.local.runtime.clock.clone();
-        let offset = first.1;
         let failover =
             Failover { clock, sources: self.sources, context: self.context, digest, size, attempts };
-        let (bytes, _) = Race::begin(failover, self.downloads, self.source, first, None, None, None);
-        Response::Good(SourceStream { size, offset, bytes, verdict: (offset == 0).then_some(verdict) })
+        let (bytes, _) =
+            Race::begin(failover, self.downloads, self.source, (first_sender, start), None, None, None);
+        // Only a stream of the whole blob can be verified.
+        let verdict = (start == 0).then_some(verdict);
+        Response::Good(SourceStream { size, offset: start, bytes, verdict })
     }
 
     /// A blob that is read in place. Small ones are verified first, so that another source can be asked if they are
@@ -348,6 +356,7 @@ impl SourceRequest {
         Response::Good(Found::Once(Arc::new(Mutex::new(Some(content)))))
     }
 
+    /// Prepares the copy into the store. With `link`, the blob is also added to the repository.
     fn transfer(self, digest: Digest, link: bool, size: Option<u64>, bytes: BlobStream) -> Transfer {
         let repository = self.context.repository;
         let local = self.local;
@@ -385,19 +394,20 @@ impl SourceRequest {
     async fn reuse(&self, digest: &Digest) -> Option<Reused> {
         let upstream = self.tracked.source.upstream()?;
         let repository = &self.context.repository;
-        let holder = || {
+        let find_holder = || {
             let holders = self.local.view().ok()?.blob_holders(digest, None, HOLDERS_MAX).ok()?;
             holders.into_iter().find(|holder| upstream.owns(holder) && !self.local.is_missing(digest))
         };
         let is_arriving = self.downloads.find_among(digest, |other| upstream.owns(other)).is_some();
-        if !(is_arriving || holder().is_some()) || !upstream.has_blob(repository, digest).await {
+        let is_on_this_node = is_arriving || find_holder().is_some();
+        if !is_on_this_node || !upstream.has_blob(repository, digest).await {
             return None;
         }
         if let Some(download) = self.join_download(digest) {
             return Some(Reused::Arriving(download));
         }
-        let from = holder()?;
-        let blob = self.local.blobs.open(digest).await.ok()??;
+        let from = find_holder()?;
+        let Ok(Some(blob)) = self.local.blobs.open(digest).await else { return None };
         mount(&self.local, &from, repository.clone(), digest).await.ok()?;
         Some(Reused::Stored(blob))
     }
@@ -415,7 +425,7 @@ enum Arriving {
     /// Clients can read the blob while it arrives.
     Readable(Arc<Download>),
     /// The blob must be verified completely before it is served.
-    Unread(Storing),
+    Withheld(Storing),
 }
 
 /// Waits until a blob is complete; returns its size.

@@ -43,9 +43,9 @@ pub(super) struct RunningLookup<T> {
     won: Option<T>,
     /// The position of a reliable upstream registry for this content. With one, the swarm does not wait for slow
     /// members.
-    relied_on: Option<usize>,
+    reliable_upstream: Option<usize>,
     /// The position of the swarm, once it has given up in favour of that registry.
-    hurried: Option<usize>,
+    swarm_that_gave_up: Option<usize>,
     _probes: Vec<Probe>,
 }
 
@@ -53,7 +53,7 @@ struct Slot<T> {
     /// The trace span of the request, for an OpenTelemetry collector.
     span: Span,
     asked_at: Duration,
-    promised: bool,
+    has_promised: bool,
     response: BoxFuture<'static, Response<T>>,
 }
 
@@ -67,28 +67,28 @@ impl<T: Send + 'static> RunningLookup<T> {
         ask: Ask<T>,
     ) -> Result<Won<T>, LookupError> {
         let selection = Selection::of(&sources, &key, local.runtime.clock.monotonic());
-        let is_relied_on = |tracked: &Arc<TrackedSource>| {
+        let is_reliable_upstream = |tracked: &Arc<TrackedSource>| {
             tracked.source.upstream().is_some_and(|upstream| upstream.owns(&key.context.repository))
                 && matches!(key.reference, Reference::Digest(_))
                 && tracked.health.lock().is_reliable(local.runtime.clock.monotonic())
         };
-        let relied_on = sources.iter().position(is_relied_on);
+        let reliable_upstream = sources.iter().position(is_reliable_upstream);
         let slots = sources.iter().map(|_| None).collect();
-        let mut asking = Self {
-            decision: Decision::new(selection.candidates, selection.absent),
+        let mut lookup = Self {
+            decision: Decision::new(selection.candidates, selection.is_known_absent),
             key,
             ask,
             slots,
             problems: selection.left_out,
             won: None,
-            relied_on,
-            hurried: None,
+            reliable_upstream,
+            swarm_that_gave_up: None,
             _probes: selection.probes,
             local,
             downloads,
             sources,
         };
-        asking.drive().await
+        lookup.drive().await
     }
 
     async fn drive(&mut self) -> Result<Won<T>, LookupError> {
@@ -108,8 +108,8 @@ impl<T: Send + 'static> RunningLookup<T> {
     }
 
     fn start(&mut self, source: usize) {
-        if let Some(upstream) = self.relied_on
-            && self.hurried == Some(source)
+        if let Some(upstream) = self.reliable_upstream
+            && self.swarm_that_gave_up == Some(source)
         {
             self.sources[upstream].health.lock().was_late(self.now());
         }
@@ -141,7 +141,7 @@ impl<T: Send + 'static> RunningLookup<T> {
             })
         };
         let response = Box::pin(response.instrument(span.clone()));
-        self.slots[source] = Some(Slot { span, asked_at: self.now(), promised: false, response });
+        self.slots[source] = Some(Slot { span, asked_at: self.now(), has_promised: false, response });
     }
 
     /// Waits for the next event. An internal error ends the lookup.
@@ -160,25 +160,25 @@ impl<T: Send + 'static> RunningLookup<T> {
             timer.poll_unpin(context).map(|()| None)
         });
         match happened.await {
-            Some((source, response)) => Ok(Input::Answer(source, self.learn(source, response)?)),
+            Some((source, response)) => Ok(Input::Answer(source, self.record_answer(source, response)?)),
             None => Ok(Input::Time),
         }
     }
 
     /// Records the answer of a source.
-    fn learn(&mut self, source: usize, response: Response<T>) -> Result<Answer, Error> {
+    fn record_answer(&mut self, source: usize, response: Response<T>) -> Result<Answer, Error> {
         let now = self.now();
         let tracked = self.sources[source].clone();
         let slot = self.slots[source].take();
-        let (took, promised) = slot
+        let (took, has_promised) = slot
             .as_ref()
-            .map_or((Duration::ZERO, false), |slot| (now.saturating_sub(slot.asked_at), slot.promised));
+            .map_or((Duration::ZERO, false), |slot| (now.saturating_sub(slot.asked_at), slot.has_promised));
         let span = slot.map_or_else(Span::none, |slot| slot.span);
         span.record("answer", response.name());
         self.plan_second_request(source, &response);
         match response {
             Response::Good(content) => {
-                if promised {
+                if has_promised {
                     tracked.delivered()
                 } else {
                     tracked.answered(took, "yes")
@@ -189,7 +189,7 @@ impl<T: Send + 'static> RunningLookup<T> {
             }
             Response::Promise(response) => {
                 tracked.answered(took, "yes");
-                self.slots[source] = Some(Slot { span, asked_at: now, promised: true, response });
+                self.slots[source] = Some(Slot { span, asked_at: now, has_promised: true, response });
                 Ok(Answer::Promise)
             }
             Response::No => {
@@ -208,11 +208,11 @@ impl<T: Send + 'static> RunningLookup<T> {
     /// Queues a second, patient request to a swarm that gave up in favour of the upstream registry. Withdraws the
     /// request if that registry lacks the content or denies access.
     fn plan_second_request(&mut self, source: usize, response: &Response<T>) {
-        let Some(upstream) = self.relied_on else { return };
+        let Some(upstream) = self.reliable_upstream else { return };
         let is_swarm = self.sources[source].traits.kind == SourceKind::Member;
-        match (response, self.hurried) {
+        match (response, self.swarm_that_gave_up) {
             (Response::No | Response::Failed(SourceError::Unavailable(_)), None) if is_swarm => {
-                self.hurried = Some(source);
+                self.swarm_that_gave_up = Some(source);
                 self.decision.repeat_after(source, upstream, UPSTREAM_ALONE_FOR);
             }
             (Response::No | Response::Failed(SourceError::Denied(_)), Some(swarm)) if source == upstream => {
@@ -225,24 +225,10 @@ impl<T: Send + 'static> RunningLookup<T> {
     fn end(&mut self, outcome: Outcome) -> Result<Won<T>, LookupError> {
         let was_denied = self.problems.iter().any(|(_, error)| matches!(error, SourceError::Denied(_)));
         let denied = was_denied.then(|| self.key.context.principal.clone());
-        // If an authoritative source, such as the upstream registry, failed, the other sources cannot prove an absence.
-        let is_tag = matches!(self.key.reference, Reference::Tag(_));
-        let mut upstreams = self.sources.iter().filter(|one| {
-            one.source.upstream().is_some()
-                || one.is_moved_in()
-                || is_tag && one.may_have_tags_of(&self.key.context.repository)
-        });
-        let is_unproven =
-            upstreams.any(|tracked| self.problems.iter().any(|(label, _)| *label == tracked.traits.label));
-        // An engine refuses a tag only if it has the image.
-        let is_withheld = is_tag
-            && self.problems.iter().any(|(label, error)| {
-                let mut engines = self.sources.iter().filter(|one| one.traits.kind == SourceKind::Engine);
-                matches!(error, SourceError::Refused(_)) && engines.any(|one| one.traits.label == *label)
-            });
+        let is_absence_in_doubt = self.has_authority_failed() || self.has_engine_refused_tag();
         match (outcome, self.won.take()) {
             (Outcome::Won(source), Some(content)) => Ok(Won { content, source, from: None }),
-            (Outcome::Absent, _) if !is_unproven && !is_withheld => {
+            (Outcome::Absent, _) if !is_absence_in_doubt => {
                 let error = match self.key.kind {
                     Kind::Manifest => Error::ManifestUnknown,
                     Kind::Blob => Error::BlobUnknown,
@@ -251,6 +237,28 @@ impl<T: Send + 'static> RunningLookup<T> {
             }
             _ => Err(LookupError { error: unanswered(&self.problems), denied }),
         }
+    }
+
+    /// Whether an authoritative source, such as the upstream registry, has failed. The other sources then cannot prove
+    /// an absence.
+    fn has_authority_failed(&self) -> bool {
+        let is_tag = matches!(self.key.reference, Reference::Tag(_));
+        let mut authorities = self.sources.iter().filter(|tracked| {
+            let is_original_registry = tracked.source.upstream().is_some() || tracked.is_moved_in();
+            is_original_registry || (is_tag && tracked.may_have_tags_of(&self.key.context.repository))
+        });
+        authorities.any(|tracked| self.problems.iter().any(|(label, _)| *label == tracked.traits.label))
+    }
+
+    /// Whether an engine has refused the tag, which it does only if it has the image.
+    fn has_engine_refused_tag(&self) -> bool {
+        if !matches!(self.key.reference, Reference::Tag(_)) {
+            return false;
+        }
+        self.problems.iter().any(|(label, error)| {
+            let mut engines = self.sources.iter().filter(|tracked| tracked.traits.kind == SourceKind::Engine);
+            matches!(error, SourceError::Refused(_)) && engines.any(|engine| engine.traits.label == *label)
+        })
     }
 
     fn now(&self) -> Duration {

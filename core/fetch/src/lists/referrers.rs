@@ -32,7 +32,9 @@ impl SourceLists {
         subject: &Digest,
     ) -> Result<(), Error> {
         let sources = self.sources.all();
-        let is_asked = |one: &&Arc<TrackedSource>| one.traits.kind == SourceKind::Beside || one.is_moved_in();
+        let is_asked = |tracked: &&Arc<TrackedSource>| {
+            tracked.traits.kind == SourceKind::Beside || tracked.is_moved_in()
+        };
         let asked: Vec<_> = sources.iter().filter(is_asked).collect();
         let key = (repository.clone(), subject.clone());
         let mut all = Vec::new();
@@ -107,7 +109,7 @@ impl SourceLists {
     ) -> Result<Vec<Descriptor>, Error> {
         let mut descriptors = view.referrers(repository, subject, after, limit)?;
         if let Some(listed) = self.referrer_lists.get(&(repository.clone(), subject.clone())) {
-            let first = listed.partition_point(|one| Some(&one.digest) <= after);
+            let first = listed.partition_point(|referrer| Some(&referrer.digest) <= after);
             descriptors.extend(listed[first..].iter().take(limit).cloned());
             descriptors.sort_by(|one, other| one.digest.cmp(&other.digest));
             descriptors.dedup_by(|one, other| one.digest == other.digest);

@@ -30,16 +30,16 @@ impl Mirror {
         previous: Digest,
         successor: &Digest,
     ) -> Result<Option<Handover>, Error> {
-        let mut platforms = Vec::new();
+        let mut complete_platforms = Vec::new();
         for (image, platform) in self.platform_images(repository, &previous).await? {
             if self.has_references(repository, &image).await? {
-                platforms.push(platform);
+                complete_platforms.push(platform);
             }
         }
-        let mut used = Vec::new();
+        let mut wanted_images = Vec::new();
         for (image, platform) in self.platform_images(repository, successor).await? {
-            if platforms.iter().any(|used| is_same_platform(used, &platform)) {
-                used.push(image);
+            if complete_platforms.iter().any(|complete| is_same_platform(complete, &platform)) {
+                wanted_images.push(image);
             }
         }
         // Fetch attestations only if a client pulled one before: each manifest counts towards a pull limit, and not
@@ -47,11 +47,11 @@ impl Mirror {
         if self.has_attestation(repository, &previous)? {
             let index = self.index(repository, successor)?;
             let attestations =
-                Vec::from_iter(used.iter().flat_map(|image| index.attestations_of(image)).cloned());
-            used.extend(attestations);
+                Vec::from_iter(wanted_images.iter().flat_map(|image| index.attestations_of(image)).cloned());
+            wanted_images.extend(attestations);
         }
         let mut images = Vec::new();
-        for image in used {
+        for image in wanted_images {
             if !self.has_references(repository, &image).await? {
                 // Fetch the manifest before a client gets the index: a pull limit may allow the index but not this.
                 self.fetcher
@@ -60,7 +60,10 @@ impl Mirror {
                 images.push(image);
             }
         }
-        Ok((!images.is_empty()).then(|| Handover {
+        if images.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Handover {
             repository: repository.clone(),
             tag: tag.clone(),
             previous,

@@ -54,7 +54,7 @@ pub(crate) struct Health {
     /// Until when the source counts as late.
     late_until: Duration,
     /// Whether a request is checking at present if the source is back.
-    probed: bool,
+    is_being_probed: bool,
 }
 
 /// Whether a source is asked now.
@@ -91,7 +91,7 @@ impl Health {
             paused_until: None,
             problem: None,
             late_until: Duration::ZERO,
-            probed: false,
+            is_being_probed: false,
         }
     }
 
@@ -100,7 +100,7 @@ impl Health {
         match self.paused_until {
             _ if self.failures < FAILURES_MAX => Availability::Healthy,
             None => Availability::Doubtful,
-            Some(until) if now < until || self.probed => Availability::Paused,
+            Some(until) if now < until || self.is_being_probed => Availability::Paused,
             Some(_) => Availability::Probe,
         }
     }
@@ -137,7 +137,7 @@ impl Health {
 
     /// Records an error at `now` after `took`. A refused request does not count as a failure.
     pub(super) fn failed(&mut self, now: Duration, took: Duration, error: &SourceError) {
-        let unreachable = match error {
+        let is_unreachable = match error {
             SourceError::Denied(_) => return self.answered(took),
             // The source works, but not for this content.
             SourceError::Refused(_) | SourceError::Superseded(_) => return self.worked(),
@@ -147,14 +147,14 @@ impl Health {
         };
         self.failures = self.failures.saturating_add(1);
         self.problem = Some(shortened(&error.to_string()));
-        let pause_max = if unreachable && self.failures >= FAILURES_MAX { self.pause_max } else { None };
+        let pause_max = if is_unreachable && self.failures >= FAILURES_MAX { self.pause_max } else { None };
         self.paused_until =
             pause_max.map(|max| now + took.saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, max));
     }
 
     /// Records the start or the end of a probe: a request that checks whether the source is back.
-    pub(super) fn probe(&mut self, probed: bool) {
-        self.probed = probed;
+    pub(super) fn probe(&mut self, is_being_probed: bool) {
+        self.is_being_probed = is_being_probed;
     }
 
     /// Records that a lookup has gone on without the answer of this source.

@@ -21,17 +21,22 @@ impl Sources {
         let track = |source: Arc<dyn Source>| TrackedSource::new(source, self.answers.clone());
         let mut sources = self.all().to_vec();
         let mut is_changed = false;
-        for tracked in sources.iter_mut().filter(|one| one.source.upstream().is_some() || one.is_moved_in()) {
-            if !upstreams.iter().any(|upstream| Arc::ptr_eq(upstream, &tracked.source)) {
+
+        // Put a placeholder in the position of each registry that is no longer listed.
+        for tracked in &mut sources {
+            let is_registry = tracked.source.upstream().is_some() || tracked.is_moved_in();
+            if is_registry && !upstreams.iter().any(|upstream| Arc::ptr_eq(upstream, &tracked.source)) {
                 *tracked = track(Arc::new(Removed(tracked.traits.clone())));
                 is_changed = true;
             }
         }
+
+        // Add the new registries. One that was listed before gets its old position back.
         for upstream in upstreams {
             let label = &upstream.traits().label;
             match sources
                 .iter()
-                .position(|one| one.traits.kind.is_replaceable() && one.traits.label == *label)
+                .position(|tracked| tracked.traits.kind.is_replaceable() && tracked.traits.label == *label)
             {
                 Some(at) if sources[at].is_removed() => sources[at] = track(upstream.clone()),
                 Some(_) => continue,

@@ -39,10 +39,10 @@ impl Sources {
     ) -> Vec<SourceReport> {
         let sources = self.all();
         let in_use = sources.iter().filter(|tracked| !tracked.is_removed() && is_asked(tracked.traits.kind));
-        join_all(in_use.map(|tracked| self.of_one(tracked, limit))).await
+        join_all(in_use.map(|tracked| self.report_source(tracked, limit))).await
     }
 
-    async fn of_one(&self, tracked: &TrackedSource, limit: Duration) -> SourceReport {
+    async fn report_source(&self, tracked: &TrackedSource, limit: Duration) -> SourceReport {
         let clock = &*self.clock;
         let status = timeout(clock, limit, tracked.source.status()).await;
         let status = status.unwrap_or_else(|_| SourceStatus {

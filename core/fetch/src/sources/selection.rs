@@ -17,7 +17,7 @@ pub(crate) struct Selection {
     /// The sources that may be asked.
     pub(crate) candidates: Vec<Candidate>,
     /// Whether another source is known not to have the content, or there are no sources at all.
-    pub(crate) absent: bool,
+    pub(crate) is_known_absent: bool,
     /// The sources that are not asked, with the reasons.
     pub(crate) left_out: Vec<(String, SourceError)>,
     /// The permissions to probe paused sources. Keep them until the lookup has ended.
@@ -28,13 +28,14 @@ impl Selection {
     /// The sources that may be asked at `now`, ordered by health, then by kind, then as configured.
     pub(crate) fn of(sources: &[Arc<TrackedSource>], key: &LookupKey, now: Duration) -> Self {
         let repository = &key.context.repository;
-        let absent = !sources.iter().any(|tracked| tracked.is_asked_about(repository));
-        let mut selection = Self { candidates: Vec::new(), absent, left_out: Vec::new(), probes: Vec::new() };
+        let is_known_absent = !sources.iter().any(|tracked| tracked.is_asked_about(repository));
+        let mut selection =
+            Self { candidates: Vec::new(), is_known_absent, left_out: Vec::new(), probes: Vec::new() };
         let mut order = Vec::with_capacity(sources.len());
         let present = sources.iter().enumerate().filter(|(_, tracked)| tracked.is_asked_about(repository));
         for (source, tracked) in present {
             if tracked.is_known_to_lack(key, now) {
-                selection.absent = true;
+                selection.is_known_absent = true;
             } else if tracked.is_known_to_be_damaged(key, now) {
                 let what =
                     format!("{} was damaged there, so the source is skipped for a minute", key.reference);
@@ -48,9 +49,12 @@ impl Selection {
                         if !may_spool {
                             selection.probes.extend(probe);
                         }
-                        let unreadable = tracked.is_known_to_be_unreadable(key, now);
-                        let availability =
-                            if unreadable { availability.max(Availability::Doubtful) } else { availability };
+                        let is_unreadable = tracked.is_known_to_be_unreadable(key, now);
+                        let availability = if is_unreadable {
+                            availability.max(Availability::Doubtful)
+                        } else {
+                            availability
+                        };
                         order.push((availability, tracked.traits.kind, source));
                     }
                 }
@@ -59,10 +63,11 @@ impl Selection {
         order.sort_unstable();
         for (index, (_, _, source)) in order.iter().enumerate() {
             // An upstream registry may count pulls, so it is asked only if the sources before it take really long.
-            let is_last_here = order.get(index + 1).is_some_and(|next| next.1.is_replaceable());
+            let is_next_remote_registry =
+                order.get(index + 1).is_some_and(|(_, kind, _)| kind.is_replaceable());
             let alone_for = match key.kind {
-                Kind::Blob if is_last_here => UPSTREAM_BLOB_AFTER,
-                Kind::Manifest if is_last_here => ALONE_MAX,
+                Kind::Blob if is_next_remote_registry => UPSTREAM_BLOB_AFTER,
+                Kind::Manifest if is_next_remote_registry => ALONE_MAX,
                 _ => sources[*source].health.lock().alone_for(),
             };
             selection.candidates.push(Candidate { source: *source, alone_for });

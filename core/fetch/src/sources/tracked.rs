@@ -133,7 +133,7 @@ impl TrackedSource {
     /// Records an answer; `answer` is its label in the metrics.
     pub(crate) fn answered(&self, took: Duration, answer: &str) {
         self.count(answer);
-        self.recovered(|health| health.answered(took));
+        self.record_success(|health| health.answered(took));
     }
 
     /// Whether lists are made without this source at present.
@@ -145,7 +145,7 @@ impl TrackedSource {
     pub(crate) fn listed(&self) {
         self.count("list");
         self.lists.lock().worked();
-        self.recovered(Health::worked);
+        self.record_success(Health::worked);
     }
 
     /// Records that the source returned no list within `limit`; returns the error.
@@ -159,7 +159,7 @@ impl TrackedSource {
 
     /// Records that content was delivered completely.
     pub(crate) fn delivered(&self) {
-        self.recovered(Health::worked);
+        self.record_success(Health::worked);
     }
 
     /// Records that a download left a sender of this source for a faster sender.
@@ -214,11 +214,11 @@ impl TrackedSource {
         }
     }
 
-    fn recovered(&self, note: impl FnOnce(&mut Health)) {
+    fn record_success(&self, update: impl FnOnce(&mut Health)) {
         let failed_before = {
             let mut health = self.health.lock();
             let failures = health.failures();
-            note(&mut health);
+            update(&mut health);
             failures > 0
         };
         if failed_before {

@@ -84,7 +84,8 @@ pub(crate) struct DeltaDownload {
     pub(super) size: u64,
     pub(super) arrived: Arc<AtomicU64>,
     /// The time and the offset of the first request.
-    pub(super) began: (Duration, u64),
+    pub(super) began_at: Duration,
+    pub(super) began_offset: u64,
     /// The bytes per second at which the layer itself arrived.
     pub(super) plain_rate: u64,
     pub(super) memory: Arc<LinkMemory>,
@@ -178,27 +179,28 @@ impl DeltaDownload {
             if let Some(body) = unread {
                 return self.read(body).await;
             }
-            if self.request.offset == self.began.1 {
+            if self.request.offset == self.began_offset {
                 self.memory.note_wait(self.deltas.local.runtime.clock.monotonic(), self.elapsed(), self.size);
             }
             self.check_pace(self.request.offset)?;
             if self.deltas.local.runtime.clock.monotonic() > until {
                 return Err(DeltaFailure::Slow);
             }
-            self.deltas.local.runtime.clock.sleep(std::mem::replace(&mut pause, ASK_AGAIN_AFTER)).await;
+            self.deltas.local.runtime.clock.sleep(pause).await;
+            pause = ASK_AGAIN_AFTER;
             self.ask().await?;
         }
     }
 
     /// The time since the first request, without outages.
     fn elapsed(&self) -> Duration {
-        self.deltas.local.runtime.clock.monotonic().saturating_sub(self.began.0 + *self.outage.lock())
+        self.deltas.local.runtime.clock.monotonic().saturating_sub(self.began_at + *self.outage.lock())
     }
 
     /// Fails if a plain download would be well beyond `offset` by now, as with a busy sender or a slow processor.
     fn check_pace(&self, offset: u64) -> Result<(), DeltaFailure> {
-        let (_, first) = self.began;
-        let plain_time = |end: u64| Duration::from_secs(end.saturating_sub(first) / self.plain_rate);
+        let plain_time =
+            |end: u64| Duration::from_secs(end.saturating_sub(self.began_offset) / self.plain_rate);
         let allowed = (plain_time(self.size) / 2).clamp(PATIENCE_MIN, PATIENCE_MAX) + plain_time(offset);
         if self.elapsed() > allowed { Err(DeltaFailure::Slow) } else { Ok(()) }
     }
@@ -227,7 +229,7 @@ impl DeltaDownload {
             batches,
             windows: first.windows.into_iter(),
             base: None,
-            kept: None,
+            cache_copy: None,
             unsent: Bytes::new(),
             first_offset: offset,
             offset,
@@ -256,7 +258,7 @@ struct Rebuild {
     base: Option<Blob>,
     /// The copy of the delta that is cached for other nodes, if the delta arrives from its start and the disk has room.
     /// The copy is kept only if it alone rebuilds a layer with the right digest.
-    kept: Option<(DeltaWriter, Hasher)>,
+    cache_copy: Option<(DeltaWriter, Hasher)>,
     /// Rebuilt bytes that end at `offset`.
     unsent: Bytes,
     first_offset: u64,
@@ -277,8 +279,8 @@ impl Rebuild {
                 }
             }
         }
-        Ok(Some(self.unsent.split_to(self.unsent.len().min(READ_BYTES_MAX)))
-            .filter(|bytes| !bytes.is_empty()))
+        let bytes = self.unsent.split_to(self.unsent.len().min(READ_BYTES_MAX));
+        if bytes.is_empty() { Ok(None) } else { Ok(Some(bytes)) }
     }
 
     async fn apply(&mut self, window: Window) -> Result<(), DeltaFailure> {
@@ -286,32 +288,32 @@ impl Rebuild {
         let target = window.target.clone();
         let encoded = window.to_bytes();
         let base = self.open_base(&window).await?;
-        if target.end > self.offset || self.kept.is_some() {
+        if target.end > self.offset || self.cache_copy.is_some() {
             self.download.check_pace(target.end)?;
             let rebuilt = deltas.apply_window(&base, window).await??;
-            if let Some((_, hasher)) = &mut self.kept {
+            if let Some((_, hasher)) = &mut self.cache_copy {
                 hasher.update(&rebuilt);
             }
-            let known = self.offset.saturating_sub(target.start) as usize;
-            self.unsent = rebuilt.slice(known.min(rebuilt.len())..);
+            let duplicate_bytes = self.offset.saturating_sub(target.start) as usize;
+            self.unsent = rebuilt.slice(duplicate_bytes.min(rebuilt.len())..);
             self.offset = self.offset.max(target.end);
         }
         self.received += encoded.len() as u64;
-        if let Some((kept, _)) = &mut self.kept
-            && kept.append(encoded).await.is_err()
+        if let Some((writer, _)) = &mut self.cache_copy
+            && writer.append(encoded).await.is_err()
         {
-            self.kept = None;
+            self.cache_copy = None;
         }
         let request = &self.download.request;
         let before = self.saved;
         self.saved = (self.offset - self.first_offset).saturating_sub(self.received).max(before);
         deltas.record_saving(request, self.saved - before, self.saved, deltas.local.runtime.clock.unix_ms());
         if self.offset == self.download.size {
-            if let Some((kept, hasher)) = self.kept.take()
+            if let Some((writer, hasher)) = self.cache_copy.take()
                 && hasher.finish() == request.digest
             {
                 // Ignore a failure: the delta can be made again.
-                let _ = kept.finish().await;
+                let _ = writer.finish().await;
             }
             deltas.count(DeltaEvent::Received);
             let DeltaRequest { repository, digest, .. } = request;
@@ -337,7 +339,7 @@ impl Rebuild {
         {
             let pair = Pair { base: base.clone(), target: request.digest.clone() };
             let hasher = Hasher::new(request.digest.algorithm());
-            self.kept = cache.create(&pair, Stage::Arriving).await.ok().map(|writer| (writer, hasher));
+            self.cache_copy = cache.create(&pair, Stage::Arriving).await.ok().map(|writer| (writer, hasher));
         }
         Ok(self.base.insert(blob).clone())
     }
