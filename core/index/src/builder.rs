@@ -36,11 +36,11 @@ pub struct Builder {
 
 enum Codec {
     /// Spans of fixed length.
-    Archive(Decompressor),
+    FixedSpans(Decompressor),
     /// Spans of whole zstd frames.
-    Frames(Decompressor),
+    ZstdFrames(Decompressor),
     /// Spans of whole deflate blocks. The first span is the gzip header.
-    Blocks(Inflater, Checkpoint),
+    DeflateBlocks(Inflater, Checkpoint),
 }
 
 /// The finished spans and the entries collected so far.
@@ -100,11 +100,12 @@ impl Builder {
                     self.begin()?;
                 }
             }
-            Some(Codec::Archive(decompressor)) => {
+            Some(Codec::FixedSpans(decompressor)) => {
                 while let Some(mut tar) = decompressor.step(&mut bytes)? {
-                    while let Some(part) = tar.split_off(..tar.len().min(spans.span_bytes - pending.len()))
-                        && !part.is_empty()
-                    {
+                    while !tar.is_empty() {
+                        let room = spans.span_bytes - pending.len();
+                        let (part, rest) = tar.split_at(tar.len().min(room));
+                        tar = rest;
                         spans.take_tar(part)?;
                         pending.extend_from_slice(part);
                         if pending.len() == spans.span_bytes {
@@ -114,7 +115,7 @@ impl Builder {
                     }
                 }
             }
-            Some(Codec::Frames(decompressor)) => loop {
+            Some(Codec::ZstdFrames(decompressor)) => loop {
                 let before = bytes;
                 if decompressor.step(&mut bytes)?.is_none() {
                     break;
@@ -126,7 +127,7 @@ impl Builder {
                     pending.clear();
                 }
             },
-            Some(Codec::Blocks(inflater, checkpoint)) => {
+            Some(Codec::DeflateBlocks(inflater, checkpoint)) => {
                 pending.extend_from_slice(bytes);
                 loop {
                     let pause = inflater.run(pending)?;
@@ -156,9 +157,11 @@ impl Builder {
             self.spans.diff_id = None;
         }
         self.codec = Some(match (self.layout, self.compression) {
-            (Layout::Seekable, Compression::Gzip) => Codec::Blocks(Inflater::new(), Checkpoint::default()),
-            (Layout::Seekable, Compression::Zstd) => Codec::Frames(Decompressor::new(self.compression)?),
-            _ => Codec::Archive(Decompressor::new(self.compression)?),
+            (Layout::Seekable, Compression::Gzip) => {
+                Codec::DeflateBlocks(Inflater::new(), Checkpoint::default())
+            }
+            (Layout::Seekable, Compression::Zstd) => Codec::ZstdFrames(Decompressor::new(self.compression)?),
+            _ => Codec::FixedSpans(Decompressor::new(self.compression)?),
         });
         let start = std::mem::take(&mut self.pending);
         self.push(&start)
@@ -175,12 +178,12 @@ impl Builder {
         let mut spans = self.spans;
         let mut has_several_members = false;
         let is_complete = match self.codec {
-            Some(Codec::Blocks(inflater, checkpoint)) => {
+            Some(Codec::DeflateBlocks(inflater, checkpoint)) => {
                 spans.close_blocks(&inflater, checkpoint, &self.pending)?;
                 has_several_members = inflater.members > 1;
                 inflater.is_between_members() && inflater.consumed == self.pending.len()
             }
-            Some(Codec::Archive(mut decompressor) | Codec::Frames(mut decompressor)) => {
+            Some(Codec::FixedSpans(mut decompressor) | Codec::ZstdFrames(mut decompressor)) => {
                 spans.close(&self.pending, Checkpoint::default(), &[])?;
                 decompressor.may_end()
             }
@@ -225,10 +228,13 @@ impl Spans {
     /// Whether the current span is long enough to end. `stored` is its stored length, and `tar` is the number of its
     /// decompressed bytes that have not been passed to `take_tar` yet.
     fn is_full(&self, stored: usize, tar: usize) -> Result<bool, IndexError> {
-        match stored.max(tar + (self.entries.position - self.start().1) as usize) {
-            length if length > SPAN_BYTES_MAX => Err(IndexError::NotSeekable),
-            length => Ok(length >= self.span_bytes),
+        let (_, tar_start) = self.start();
+        let tar_length = tar + (self.entries.position - tar_start) as usize;
+        let length = stored.max(tar_length);
+        if length > SPAN_BYTES_MAX {
+            return Err(IndexError::NotSeekable);
         }
+        Ok(length >= self.span_bytes)
     }
 
     fn close_blocks(

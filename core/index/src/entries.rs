@@ -68,7 +68,8 @@ impl Collector {
     fn add(&mut self, entry: &Entry, offset: u64) -> Result<(), IndexError> {
         validate(entry)?;
         let mut bytes = Vec::new();
-        bytes.put_u8(KINDS.iter().take_while(|kind| **kind != entry.kind).count() as u8);
+        let kind_position = KINDS.iter().take_while(|kind| **kind != entry.kind).count();
+        bytes.put_u8(kind_position as u8);
         bytes.put_u16_le(entry.mode as u16);
         bytes.put_u32_le(entry.uid as u32);
         bytes.put_u32_le(entry.gid as u32);
@@ -85,7 +86,8 @@ impl Collector {
             put_string(&mut bytes, name.as_bytes());
             put_string(&mut bytes, value);
         }
-        (self.count, self.table_bytes) = (self.count + 1, self.table_bytes + bytes.len());
+        self.count += 1;
+        self.table_bytes += bytes.len();
         if self.count > ENTRIES_MAX {
             return Err(refused(format!("has more than {ENTRIES_MAX} entries")));
         }
@@ -128,7 +130,10 @@ impl Entries {
     pub fn iter(&self) -> impl Iterator<Item = Result<(Entry, u64), IndexError>> {
         let mut rest = &self.table[..];
         std::iter::from_fn(move || {
-            let next = (!rest.is_empty()).then(|| self.decode(&mut rest))?;
+            if rest.is_empty() {
+                return None;
+            }
+            let next = self.decode(&mut rest);
             if next.is_err() {
                 rest = &[];
             }
@@ -139,12 +144,15 @@ impl Entries {
     fn decode(&self, rest: &mut &[u8]) -> Result<(Entry, u64), IndexError> {
         let kind = *KINDS.get(usize::from(rest.try_get_u8()?)).ok_or(IndexError::Damaged)?;
         let mut entry = Entry::new([], kind, u32::from(rest.try_get_u16_le()?) & 0o7777, 0);
-        (entry.uid, entry.gid) = (rest.try_get_u32_le()?.into(), rest.try_get_u32_le()?.into());
-        (entry.mtime, entry.mtime_nanos) = (rest.try_get_u64_le()?, rest.try_get_u32_le()?);
+        entry.uid = rest.try_get_u32_le()?.into();
+        entry.gid = rest.try_get_u32_le()?.into();
+        entry.mtime = rest.try_get_u64_le()?;
+        entry.mtime_nanos = rest.try_get_u32_le()?;
         entry.device = (rest.try_get_u32_le()?, rest.try_get_u32_le()?);
         entry.size = rest.try_get_u64_le()?;
         let offset = rest.try_get_u64_le()?;
-        (entry.path, entry.link) = (take_string(rest)?.to_vec(), take_string(rest)?.to_vec());
+        entry.path = take_string(rest)?.to_vec();
+        entry.link = take_string(rest)?.to_vec();
         for _ in 0..rest.try_get_u16_le()? {
             let name = String::from_utf8(take_string(rest)?.to_vec()).map_err(|_| IndexError::Damaged)?;
             entry.attributes.push((name, take_string(rest)?.to_vec()));
@@ -167,18 +175,18 @@ fn validate(entry: &Entry) -> Result<(), IndexError> {
         name.strip_prefix(ATTRIBUTE_PREFIX)
             .is_some_and(|name| name.len() <= NAME_BYTES_MAX && !name.contains('\0'))
     };
+    let is_root = entry.path.is_empty() && entry.kind == Kind::Directory;
+    // Linux has 12 bits for the major number and 20 for the minor.
+    let (major, minor) = entry.device;
+    let is_device_number = major >> 12 == 0 && minor >> 20 == 0;
     let problem = match entry.kind {
-        kind if !(is_path(&entry.path) || entry.path.is_empty() && kind == Kind::Directory) => {
-            "an invalid name"
-        }
+        _ if !is_root && !is_path(&entry.path) => "an invalid name",
         Kind::HardLink if !is_path(&entry.link) => "an invalid target",
         Kind::Symlink if entry.link.is_empty() => "no target",
         _ if !is_text(&entry.link) => "an invalid target",
         _ if entry.uid.max(entry.gid) > u32::MAX.into() => "an invalid owner",
         _ if entry.mtime_nanos >= 1_000_000_000 => "an invalid time",
-        Kind::Character | Kind::Block if entry.device.0 >> 12 != 0 || entry.device.1 >> 20 != 0 => {
-            "an invalid device number"
-        }
+        Kind::Character | Kind::Block if !is_device_number => "an invalid device number",
         _ if attribute_bytes > ATTRIBUTE_BYTES_MAX => "more than 60 KiB of extended attributes",
         _ if !entry.attributes.iter().all(|(name, _)| is_attribute(name)) => "an invalid extended attribute",
         _ => return Ok(()),

@@ -20,6 +20,8 @@ const INODES_START: usize = SUPERBLOCK_START + 128;
 const SLOT_BYTES: usize = 32;
 const INODE_BYTES: usize = 64;
 const DIRECTORY_ENTRY_BYTES: usize = 12;
+/// The header before the extended attributes of an inode.
+const ATTRIBUTES_HEADER_BYTES: usize = 12;
 const MAGIC: u32 = 0xe0f5_e1e2;
 
 /// The metadata at the start of a device, and the layout of the rest.
@@ -42,6 +44,8 @@ pub struct Metadata {
 /// If the tree has files in more layers than `tar_sizes` has entries.
 pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     let inodes = tree.inodes();
+
+    // Place the inodes.
     let mut positions = Vec::with_capacity(inodes.len());
     let mut end = INODES_START;
     for inode in inodes {
@@ -53,7 +57,8 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
         end = (end + INODE_BYTES + attributes(inode).len()).next_multiple_of(SLOT_BYTES);
     }
     let mut bytes = vec![0; end.next_multiple_of(BLOCK_BYTES)];
-    // The position and the size of each directory and link target.
+
+    // Append the directories and link targets, and note the position and the size of each.
     let mut extents = Vec::with_capacity(inodes.len());
     for (id, inode) in inodes.iter().enumerate() {
         let start = bytes.len();
@@ -67,6 +72,7 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     }
     bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES as usize), 0);
 
+    // Place the archives after the metadata.
     let mut starts = Vec::new();
     let mut device_size = bytes.len() as u64;
     for size in tar_sizes {
@@ -75,6 +81,8 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     }
     let blocks = u32::try_from(device_size / BLOCK_BYTES as u64)
         .map_err(|_| refused("makes the image larger than 2 TiB"))?;
+
+    // All positions are known now, so write the inodes and the superblock.
     for (id, inode) in inodes.iter().enumerate() {
         let (start, size) = match inode.content {
             Content::File { offset, size } if size > 0 => (starts[inode.layer] + offset, size),
@@ -101,8 +109,14 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
 /// Writes an extended inode with the plain layout, in which the content is contiguous.
 fn put_inode(mut to: &mut [u8], id: InodeId, inode: &Inode, start: u64, size: u64) {
     let attributes = attributes(inode);
+    // The format: extended, with the plain layout.
     to.put_u16_le(1);
-    to.put_u16_le(attributes.len().checked_sub(12).map_or(0, |entries| entries / 4 + 1) as u16);
+    // The size of the attributes in units of 4 bytes. Their header counts as one unit.
+    let attribute_units = match attributes.len().checked_sub(ATTRIBUTES_HEADER_BYTES) {
+        Some(entry_bytes) => entry_bytes / 4 + 1,
+        None => 0,
+    };
+    to.put_u16_le(attribute_units as u16);
     to.put_u32_le(inode.mode());
     to.put_u64_le(size);
     to.put_u32_le(if size == 0 { inode.device() } else { (start / BLOCK_BYTES as u64) as u32 });
@@ -129,8 +143,9 @@ fn put_directory(to: &mut Vec<u8>, tree: &Tree, id: InodeId, parent: InodeId, po
             used += DIRECTORY_ENTRY_BYTES + name.len();
             used <= BLOCK_BYTES
         };
-        let block;
-        (block, rest) = rest.split_at(rest.iter().take_while(fits).count());
+        let fitting = rest.iter().take_while(fits).count();
+        let block = &rest[..fitting];
+        rest = &rest[fitting..];
         let mut name_start = block.len() * DIRECTORY_ENTRY_BYTES;
         for (name, child) in block {
             to.put_u64_le((positions[*child] / SLOT_BYTES) as u64);
@@ -145,7 +160,9 @@ fn put_directory(to: &mut Vec<u8>, tree: &Tree, id: InodeId, parent: InodeId, po
             });
             name_start += name.len();
         }
-        block.iter().for_each(|(name, _)| to.put_slice(name));
+        for (name, _) in block {
+            to.put_slice(name);
+        }
     }
 }
 
@@ -154,7 +171,7 @@ fn attributes(inode: &Inode) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (name, value) in &inode.attributes {
         let Some((prefix, rest)) = attribute_prefix(name) else { continue };
-        bytes.resize(bytes.len().max(12), 0);
+        bytes.resize(bytes.len().max(ATTRIBUTES_HEADER_BYTES), 0);
         bytes.put_slice(&[rest.len() as u8, prefix]);
         bytes.put_u16_le(value.len() as u16);
         bytes.put_slice(rest.as_bytes());

@@ -32,6 +32,8 @@ pub(crate) const SPAN_BYTES_MAX: usize = 16 << 20;
 /// The largest tar archive.
 pub(crate) const TAR_BYTES_MAX: u64 = 256 << 30;
 
+/// The offset of the CRC-32 in the prefix.
+const CRC_START: usize = 8;
 const MAGIC: &[u8] = b"dki1";
 const COMPRESSIONS: [Compression; 3] = [Compression::None, Compression::Gzip, Compression::Zstd];
 
@@ -85,7 +87,7 @@ impl Part {
     }
 
     fn check<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], IndexError> {
-        (crc32fast::hash(bytes) == self.crc).then_some(bytes).ok_or(IndexError::Damaged)
+        if crc32fast::hash(bytes) == self.crc { Ok(bytes) } else { Err(IndexError::Damaged) }
     }
 
     fn put(&self, to: &mut Vec<u8>) {
@@ -104,9 +106,9 @@ impl LayerIndex {
     /// # Errors
     /// [`IndexError::Damaged`].
     pub fn head_bytes(prefix: &[u8]) -> Result<usize, IndexError> {
-        let length =
-            PREFIX_BYTES + prefix.strip_prefix(MAGIC).ok_or(IndexError::Damaged)?.try_get_u32_le()? as usize;
-        (length <= INDEX_BYTES_MAX).then_some(length).ok_or(IndexError::Damaged)
+        let mut after_magic = prefix.strip_prefix(MAGIC).ok_or(IndexError::Damaged)?;
+        let length = PREFIX_BYTES + after_magic.try_get_u32_le()? as usize;
+        if length <= INDEX_BYTES_MAX { Ok(length) } else { Err(IndexError::Damaged) }
     }
 
     /// Decodes a whole file, and checks all its parts.
@@ -128,8 +130,8 @@ impl LayerIndex {
     /// # Errors
     /// [`IndexError::Damaged`].
     pub fn decode_head(file: &[u8]) -> Result<Self, IndexError> {
-        let mut head = file.get(8..Self::head_bytes(file)?).ok_or(IndexError::Damaged)?;
-        let parts_start = 8 + head.len() as u64;
+        let mut head = file.get(CRC_START..Self::head_bytes(file)?).ok_or(IndexError::Damaged)?;
+        let parts_start = (CRC_START + head.len()) as u64;
         if head.try_get_u32_le()? != crc32fast::hash(head) {
             return Err(IndexError::Damaged);
         }
@@ -145,14 +147,17 @@ impl LayerIndex {
         let entries = Part::take(rest, parts_start)?;
         let mut spans = Vec::<Span>::new();
         while !rest.is_empty() {
-            let ends = |last: &Span| (last.stored.end, last.tar.end, last.window.range.end);
-            let (stored, tar, window) = spans.last().map_or((0, 0, entries.range.end), ends);
-            let stored = stored..stored + u64::from(rest.try_get_u32_le()?);
-            let tar = tar..tar + u64::from(rest.try_get_u32_le()?);
+            // Each range begins where that of the previous span ends.
+            let (stored_start, tar_start, window_start) = match spans.last() {
+                Some(last) => (last.stored.end, last.tar.end, last.window.range.end),
+                None => (0, 0, entries.range.end),
+            };
+            let stored = stored_start..stored_start + u64::from(rest.try_get_u32_le()?);
+            let tar = tar_start..tar_start + u64::from(rest.try_get_u32_le()?);
             let mut sha256 = [0; 32];
             rest.try_copy_to_slice(&mut sha256)?;
             let checkpoint = Checkpoint { bits: rest.try_get_u8()?, byte: rest.try_get_u8()? };
-            let window = Part::take(rest, window)?;
+            let window = Part::take(rest, window_start)?;
             let is_bounded = length(&stored).max(length(&tar)) <= SPAN_BYTES_MAX
                 && length(&window.range) <= 2 * WINDOW_BYTES
                 && tar.end <= TAR_BYTES_MAX;
@@ -287,7 +292,9 @@ impl LayerIndex {
 
 pub(crate) fn span_sha256(stored: &[u8]) -> [u8; 32] {
     let mut sha256 = [0; 32];
-    sha256.iter_mut().zip(Digest::sha256(stored).bytes()).for_each(|(to, byte)| *to = byte);
+    for (to, byte) in sha256.iter_mut().zip(Digest::sha256(stored).bytes()) {
+        *to = byte;
+    }
     sha256
 }
 

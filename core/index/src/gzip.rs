@@ -79,17 +79,20 @@ impl Inflater {
                 Phase::Header => {
                     let Some(length) = header_bytes(rest)? else { return Ok(Pause::InputUsedUp) };
                     self.state.reset();
-                    (self.consumed, self.members, self.phase) =
-                        (self.consumed + length, self.members + 1, Phase::Blocks);
+                    self.consumed += length;
+                    self.members += 1;
+                    self.phase = Phase::Blocks;
                     return Ok(Pause::Block(0));
                 }
                 Phase::Trailer if rest.len() < TRAILER_BYTES => return Ok(Pause::InputUsedUp),
                 Phase::Trailer => {
-                    (self.consumed, self.phase) = (self.consumed + TRAILER_BYTES, Phase::Header)
+                    self.consumed += TRAILER_BYTES;
+                    self.phase = Phase::Header;
                 }
                 Phase::Blocks => {
                     let (status, read, written) = self.state.run(rest, &mut self.buffer[self.filled..]);
-                    (self.consumed, self.filled) = (self.consumed + read, self.filled + written);
+                    self.consumed += read;
+                    self.filled += written;
                     match status {
                         Status::Block(bits) => return Ok(Pause::Block(bits)),
                         Status::Ended => self.phase = Phase::Trailer,
@@ -127,7 +130,8 @@ impl Inflater {
     /// Begins the next span here.
     pub(crate) fn next_span(&mut self) {
         self.buffer.copy_within(self.filled - WINDOW_BYTES..self.filled, 0);
-        (self.filled, self.consumed) = (WINDOW_BYTES, 0);
+        self.filled = WINDOW_BYTES;
+        self.consumed = 0;
     }
 
     pub(crate) fn is_between_members(&self) -> bool {

@@ -29,7 +29,9 @@ pub fn is_supported(index: &LayerIndex) -> bool {
 /// The number of the first index span in each SOCI span. SOCI has no span for the gzip header, and its usual span size
 /// of 4 MiB keeps the ztoc small.
 fn first_spans(index: &LayerIndex) -> impl Iterator<Item = usize> {
-    (1..index.spans.len()).step_by((4 / index.size.div_ceil(1 << 30).clamp(1, 4)) as usize)
+    // An index span has 1 MiB for each GiB of the layer, up to 4 MiB.
+    let index_span_mib = index.size.div_ceil(1 << 30).clamp(1, 4);
+    (1..index.spans.len()).step_by((4 / index_span_mib) as usize)
 }
 
 /// The byte range of each SOCI span in the layer. If a deflate block begins within a byte, that byte is in both spans.
@@ -51,6 +53,8 @@ pub fn ztoc(file: &[u8], digests: &[Digest]) -> Result<Vec<u8>, IndexError> {
     let index = LayerIndex::decode(file)?;
     let part = |range: Range<u64>| &file[range.start as usize..range.end as usize];
     let mut builder = FlatBufferBuilder::new();
+
+    // The table of contents.
     let mut files = Vec::new();
     for next in index.entries(part(index.entries_range()))?.iter() {
         let (entry, offset) = next?;
@@ -61,6 +65,7 @@ pub fn ztoc(file: &[u8], digests: &[Digest]) -> Result<Vec<u8>, IndexError> {
     builder.push_slot_always(slot(0), files);
     let contents = builder.end_table(table);
 
+    // The compression info: a checkpoint and a digest for each span.
     let count = first_spans(&index).count();
     if !is_supported(&index) || digests.len() != count {
         return Err(IndexError::Damaged);
@@ -84,6 +89,7 @@ pub fn ztoc(file: &[u8], digests: &[Digest]) -> Result<Vec<u8>, IndexError> {
     builder.push_slot_always(slot(3), checkpoints);
     let compression = builder.end_table(table);
 
+    // The root table.
     let version = builder.create_string("0.9");
     let tool = builder.create_string(BUILD_TOOL);
     let table = builder.start_table();
@@ -98,6 +104,7 @@ pub fn ztoc(file: &[u8], digests: &[Digest]) -> Result<Vec<u8>, IndexError> {
     Ok(builder.finished_data().to_vec())
 }
 
+/// Writes the table of one file. The slot numbers are the positions of the fields in SOCI's schema.
 fn file_metadata(
     builder: &mut FlatBufferBuilder<'_>,
     entry: &Entry,

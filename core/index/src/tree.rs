@@ -165,7 +165,9 @@ impl Tree {
                 Content::Symlink(target) if follows || !rest.is_empty() => {
                     links += 1;
                     rest.extend(reversed_names(target));
-                    at = if target.starts_with(b"/") { Self::ROOT } else { at };
+                    if target.starts_with(b"/") {
+                        at = Self::ROOT;
+                    }
                 }
                 _ => at = next,
             }
@@ -177,18 +179,41 @@ impl Tree {
 /// Builds a `Tree` by applying the layers of an image in order.
 pub struct TreeBuilder {
     inodes: Vec<Inode>,
-    /// The entries of directories, each with the last layer that named it.
+    /// The entries of directories.
     directories: BTreeMap<InodeId, Directory>,
     layer: usize,
     text_bytes: usize,
     steps: u64,
 }
 
+/// What to do if a directory on a path does not exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Create,
+    Stop,
+}
+
 #[derive(Default)]
 struct Directory {
-    children: BTreeMap<Box<[u8]>, (InodeId, usize)>,
+    children: BTreeMap<Box<[u8]>, Child>,
     /// Nothing below this directory comes from an earlier layer than this.
     oldest_layer: usize,
+}
+
+/// An entry of a directory.
+#[derive(Clone, Copy)]
+struct Child {
+    id: InodeId,
+    /// The last layer that named it.
+    layer: usize,
+}
+
+/// An inode that [`TreeBuilder::finish`] has reached. Its position in the queue is its new id.
+struct Reached {
+    old_id: InodeId,
+    /// The new id of the directory above.
+    parent: InodeId,
+    links: u32,
 }
 
 impl Default for TreeBuilder {
@@ -209,14 +234,14 @@ impl TreeBuilder {
     /// # Errors
     /// An entry leaves the tree or cannot be created, or a limit is exceeded.
     pub fn apply(&mut self, entries: &Entries) -> Result<(), IndexError> {
-        let mut early_links = Vec::new();
+        let mut links_without_target = Vec::new();
         for next in entries.iter() {
             let (entry, offset) = next?;
             if !self.add(&entry, offset)? {
-                early_links.push(entry);
+                links_without_target.push(entry);
             }
         }
-        for link in early_links {
+        for link in links_without_target {
             if !self.add(&link, 0)? {
                 let path = quoted(&link.path);
                 let target = quoted(&link.link);
@@ -239,7 +264,7 @@ impl TreeBuilder {
             self.inodes[Tree::ROOT] = self.inode(entry, offset);
             return Ok(true);
         }
-        let Some(parent) = self.directory(parent, true)? else {
+        let Some(parent) = self.directory(parent, IfMissing::Create)? else {
             return Err(refused(format!(
                 "has the entry {} below a file that is not a directory",
                 quoted(&entry.path)
@@ -251,21 +276,27 @@ impl TreeBuilder {
             self.hide_lower_layers(parent);
         } else if let Some(Whiteout::Of(hidden)) = whiteout {
             match existing(self, hidden) {
-                Some((id, layer)) if layer == self.layer => self.hide_lower_layers(id),
-                _ => drop(self.children(parent).remove(hidden)),
+                Some(child) if child.layer == self.layer => self.hide_lower_layers(child.id),
+                _ => {
+                    self.children(parent).remove(hidden);
+                }
             }
         } else if entry.kind == Kind::HardLink {
-            let (directory, target) = split(&entry.link);
-            let target =
-                self.directory(directory, false)?.and_then(|at| self.children(at).get(target).copied());
-            let Some((id, _)) = target.filter(|(id, _)| !self.inodes[*id].is_directory()) else {
+            let (target_path, target_name) = split(&entry.link);
+            let Some(target_directory) = self.directory(target_path, IfMissing::Stop)? else {
                 return Ok(false);
             };
-            self.link(parent, name, id)?;
+            let Some(target) = self.children(target_directory).get(target_name).copied() else {
+                return Ok(false);
+            };
+            if self.inodes[target.id].is_directory() {
+                return Ok(false);
+            }
+            self.link(parent, name, target.id)?;
         } else {
             let inode = self.inode(entry, offset);
             let id = match existing(self, name) {
-                Some((id, _)) if inode.is_directory() && self.inodes[id].is_directory() => {
+                Some(Child { id, .. }) if inode.is_directory() && self.inodes[id].is_directory() => {
                     self.inodes[id] = inode;
                     id
                 }
@@ -312,13 +343,13 @@ impl TreeBuilder {
         }
     }
 
-    fn children(&mut self, directory: InodeId) -> &mut BTreeMap<Box<[u8]>, (InodeId, usize)> {
+    fn children(&mut self, directory: InodeId) -> &mut BTreeMap<Box<[u8]>, Child> {
         &mut self.directories.entry(directory).or_default().children
     }
 
     fn link(&mut self, directory: InodeId, name: &[u8], id: InodeId) -> Result<(), IndexError> {
         let layer = self.layer;
-        if self.children(directory).insert(name.into(), (id, layer)).is_none() {
+        if self.children(directory).insert(name.into(), Child { id, layer }).is_none() {
             self.text_bytes += 32 + name.len();
         }
         if self.inodes.len() > INODES_MAX || self.text_bytes > TEXT_BYTES_MAX {
@@ -330,10 +361,11 @@ impl TreeBuilder {
         Ok(())
     }
 
-    /// Follows a path to a directory. With `creates`, missing directories are made, and every directory on the path
-    /// counts as part of this layer.
-    fn directory(&mut self, path: &[u8], creates: bool) -> Result<Option<InodeId>, IndexError> {
-        let mut above = Vec::new();
+    /// Follows a path to a directory. With [`IfMissing::Create`], every directory on the path counts as part of this
+    /// layer.
+    fn directory(&mut self, path: &[u8], if_missing: IfMissing) -> Result<Option<InodeId>, IndexError> {
+        let creates = if_missing == IfMissing::Create;
+        let mut ancestors = Vec::new();
         let mut at = Tree::ROOT;
         let mut rest = reversed_names(path);
         let mut links = 0;
@@ -349,11 +381,11 @@ impl TreeBuilder {
                 let leaves = || {
                     refused(format!("has entries in {}, where a link leads out of the image", quoted(path)))
                 };
-                at = above.pop().ok_or_else(leaves)?;
+                at = ancestors.pop().ok_or_else(leaves)?;
                 continue;
             }
             let next = match self.children(at).get(&*name) {
-                Some((id, _)) => *id,
+                Some(child) => child.id,
                 None if creates && name.len() <= 255 => {
                     self.inodes.push(Inode::implied(self.layer));
                     self.inodes.len() - 1
@@ -365,14 +397,16 @@ impl TreeBuilder {
                     links += 1;
                     rest.extend(reversed_names(target));
                     if target.starts_with(b"/") {
-                        (above, at) = (Vec::new(), Tree::ROOT);
+                        ancestors.clear();
+                        at = Tree::ROOT;
                     }
                 }
                 Content::Directory { .. } => {
                     if creates {
                         self.link(at, &name, next)?;
                     }
-                    above.push(std::mem::replace(&mut at, next));
+                    ancestors.push(at);
+                    at = next;
                 }
                 _ => return Ok(None),
             }
@@ -382,14 +416,14 @@ impl TreeBuilder {
 
     /// Removes everything below a directory that this layer has not named.
     fn hide_lower_layers(&mut self, top: InodeId) {
-        let mut open = vec![top];
-        while let Some(id) = open.pop() {
+        let mut unvisited = vec![top];
+        while let Some(id) = unvisited.pop() {
             if let Some(directory) =
                 self.directories.get_mut(&id).filter(|known| known.oldest_layer < self.layer)
             {
                 directory.oldest_layer = self.layer;
-                directory.children.retain(|_, (_, layer)| *layer == self.layer);
-                open.extend(directory.children.values().map(|(id, _)| *id));
+                directory.children.retain(|_, child| child.layer == self.layer);
+                unvisited.extend(directory.children.values().map(|child| child.id));
             }
         }
     }
@@ -398,29 +432,32 @@ impl TreeBuilder {
     #[must_use]
     pub fn finish(mut self) -> Tree {
         let mut new_ids = vec![None; self.inodes.len()];
-        // The old id, the new id of the directory above, and the number of links.
-        let mut order = vec![(Tree::ROOT, Tree::ROOT, 1)];
+        let mut queue = vec![Reached { old_id: Tree::ROOT, parent: Tree::ROOT, links: 1 }];
         let mut inodes = Vec::new();
-        while let Some(&(old, parent, _)) = order.get(inodes.len()) {
+        while let Some(&Reached { old_id, parent, .. }) = queue.get(inodes.len()) {
             let id = inodes.len();
-            let mut inode = std::mem::replace(&mut self.inodes[old], Inode::implied(0));
+            let mut inode = std::mem::replace(&mut self.inodes[old_id], Inode::implied(0));
             if inode.is_directory() {
                 let mut children = Vec::new();
-                order[id].2 += 1;
-                for (name, (child, _)) in self.directories.remove(&old).unwrap_or_default().children {
-                    let new = *new_ids[child].get_or_insert(order.len());
-                    if new == order.len() {
-                        order.push((child, id, 0));
-                        order[id].2 += u32::from(self.inodes[child].is_directory());
+                // The directory's own `.` is a link, and so is the `..` of each subdirectory.
+                queue[id].links += 1;
+                for (name, child) in self.directories.remove(&old_id).unwrap_or_default().children {
+                    let new_id = *new_ids[child.id].get_or_insert(queue.len());
+                    let is_first_link = new_id == queue.len();
+                    if is_first_link {
+                        queue.push(Reached { old_id: child.id, parent: id, links: 0 });
+                        queue[id].links += u32::from(self.inodes[child.id].is_directory());
                     }
-                    order[new].2 += 1;
-                    children.push((name, new));
+                    queue[new_id].links += 1;
+                    children.push((name, new_id));
                 }
                 inode.content = Content::Directory { parent, children };
             }
             inodes.push(inode);
         }
-        inodes.iter_mut().zip(order).for_each(|(inode, (_, _, links))| inode.links = links);
+        for (inode, reached) in inodes.iter_mut().zip(queue) {
+            inode.links = reached.links;
+        }
         Tree(inodes)
     }
 }

@@ -6,7 +6,7 @@
 use dockless_tar::Whiteout;
 use dockless_tar::{Entry, Kind};
 
-use super::{Content, INODES_MAX, Inode, InodeId, Tree, TreeBuilder, split};
+use super::{Content, INODES_MAX, IfMissing, Inode, InodeId, Tree, TreeBuilder, split};
 use crate::entries::{ATTRIBUTE_BYTES_MAX, Entries};
 use crate::{IndexError, quoted, refused};
 
@@ -90,7 +90,9 @@ impl OverlayLayer {
                 None | Some(Inode { is_implied: true, .. }) => self.implied.push((id, path)),
                 Some(from) if from.is_directory() => {
                     let to = &mut self.tree.0[id];
-                    (to.permissions, to.uid, to.gid) = (from.permissions, from.uid, from.gid);
+                    to.permissions = from.permissions;
+                    to.uid = from.uid;
+                    to.gid = from.gid;
                     to.modified = from.modified;
                     let attributes = from.attributes.iter().filter(|(name, _)| name != OPAQUE_ATTRIBUTE);
                     set_attributes(to, attributes.cloned());
@@ -118,21 +120,23 @@ impl OverlayLayers {
     /// The layers have too many files together.
     pub fn push(&mut self, layer: OverlayLayer) -> Result<(), IndexError> {
         let position = self.0[Tree::ROOT].children().len();
-        let first = self.0.len();
-        if first + layer.tree.0.len() > INODES_MAX + 1 {
+        let first_id = self.0.len();
+        if first_id + layer.tree.0.len() > INODES_MAX + 1 {
             return Err(refused(format!("gives the image more than {INODES_MAX} files")));
         }
         for (id, mut inode) in layer.tree.0.into_iter().enumerate() {
             if let Content::Directory { parent, children } = &mut inode.content {
-                *parent = if id == Tree::ROOT { Tree::ROOT } else { *parent + first };
-                children.iter_mut().for_each(|(_, child)| *child += first);
+                *parent = if id == Tree::ROOT { Tree::ROOT } else { *parent + first_id };
+                for (_, child) in children {
+                    *child += first_id;
+                }
             }
             self.0.push(Inode { layer: position, ..inode });
         }
         let root = &mut self.0[Tree::ROOT];
         root.links += 1;
         if let Content::Directory { children, .. } = &mut root.content {
-            children.push((position.to_string().into_bytes().into(), first));
+            children.push((position.to_string().into_bytes().into(), first_id));
             children.sort_unstable();
         }
         Ok(())
@@ -166,13 +170,16 @@ impl TreeBuilder {
         }
         let (parent, name) = split(&entry.path);
         let fails = |problem: &str| refused(format!("has the entry {} {problem}", quoted(&entry.path)));
-        let parent =
-            self.directory(parent, true)?.ok_or_else(|| fails("below a file that is not a directory"))?;
-        let existing = |tree: &mut Self, name: &[u8]| tree.children(parent).get(name).map(|(id, _)| *id);
+        let parent = self
+            .directory(parent, IfMissing::Create)?
+            .ok_or_else(|| fails("below a file that is not a directory"))?;
+        let existing = |tree: &mut Self, name: &[u8]| tree.children(parent).get(name).map(|child| child.id);
         let whiteout = Whiteout::parse(name);
         if whiteout == Some(Whiteout::Opaque) {
-            let mark = (OPAQUE_ATTRIBUTE.to_owned(), b"y".to_vec());
-            set_attributes(&mut self.inodes[parent], (!is_lowest).then_some(mark));
+            if !is_lowest {
+                let mark = (OPAQUE_ATTRIBUTE.to_owned(), b"y".to_vec());
+                set_attributes(&mut self.inodes[parent], [mark]);
+            }
             return Ok(());
         }
         if let Some(Whiteout::Of(hidden)) = whiteout {
@@ -208,11 +215,14 @@ impl TreeBuilder {
         if !matches!(old.content, Content::Symlink(_)) {
             old.permissions = new.permissions;
         }
-        (old.uid, old.gid, old.modified, old.is_implied) = (new.uid, new.gid, new.modified, false);
+        old.uid = new.uid;
+        old.gid = new.gid;
+        old.modified = new.modified;
+        old.is_implied = false;
         set_attributes(old, new.attributes);
-        if old.attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
-            > ATTRIBUTE_BYTES_MAX
-        {
+        let attribute_bytes: usize =
+            old.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if attribute_bytes > ATTRIBUTE_BYTES_MAX {
             return Err(fails("with too many extended attributes"));
         }
         Ok(())
@@ -231,11 +241,14 @@ fn set_attributes(inode: &mut Inode, attributes: impl IntoIterator<Item = (Strin
 
 /// The inode at a path, or the first inode along the path that is not a directory.
 fn find_without_links(tree: &Tree, path: &[u8]) -> Option<InodeId> {
-    let mut names = path.split(|byte| *byte == b'/');
-    names.try_fold(
-        Tree::ROOT,
-        |at, name| if tree.0[at].is_directory() { tree.0[at].child(name) } else { Some(at) },
-    )
+    let mut at = Tree::ROOT;
+    for name in path.split(|byte| *byte == b'/') {
+        if !tree.0[at].is_directory() {
+            break;
+        }
+        at = tree.0[at].child(name)?;
+    }
+    Some(at)
 }
 
 /// The directories without an entry, with their paths. Parents come before their children.
@@ -243,11 +256,12 @@ fn implied_directories(tree: &Tree) -> Result<Vec<(InodeId, Vec<u8>)>, IndexErro
     let mut found = Vec::new();
     let mut bytes = 0;
     let mut path = Vec::new();
-    let mut open = vec![(0, tree.0[Tree::ROOT].children().iter())];
-    while let Some((length, children)) = open.last_mut() {
+    // For each directory on the way: the length of its path, and its entries that are still to visit.
+    let mut stack = vec![(0, tree.0[Tree::ROOT].children().iter())];
+    while let Some((length, children)) = stack.last_mut() {
         path.truncate(*length);
         let Some((name, id)) = children.find(|(_, id)| tree.0[*id].is_directory()) else {
-            open.pop();
+            stack.pop();
             continue;
         };
         path.extend_from_slice(name);
@@ -259,7 +273,7 @@ fn implied_directories(tree: &Tree) -> Result<Vec<(InodeId, Vec<u8>)>, IndexErro
             found.push((*id, path.clone()));
         }
         path.push(b'/');
-        open.push((path.len(), tree.0[*id].children().iter()));
+        stack.push((path.len(), tree.0[*id].children().iter()));
     }
     Ok(found)
 }
