@@ -163,6 +163,7 @@ impl CachedLayer {
     /// Makes the index, and the spans so far, survive a loss of power.
     pub(crate) fn sync(&self, disk: &dyn Disk) -> io::Result<()> {
         [&self.index_file, &self.data, &self.present_file].iter().try_for_each(|file| file.sync_data())?;
+        // The layer's directory, `spans`, and the data directory.
         self.directory.ancestors().take(3).try_for_each(|directory| disk.sync_dir(directory))
     }
 

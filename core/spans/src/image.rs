@@ -66,7 +66,8 @@ pub struct ImageProgress {
 /// The open layers of an image. They stay in the span cache until this is dropped.
 #[derive(Clone)]
 pub struct LazyImage {
-    shared: Arc<Layers>,
+    /// The indexes and the span cache of the node.
+    node: Arc<Layers>,
     /// Each layer with the origin of its spans, which is `None` while no node runs.
     layers: Arc<[(Arc<Layer>, Option<Origin>)]>,
 }
@@ -94,7 +95,7 @@ impl Layers {
         };
         let count = image.layers.len().min(image.diff_ids.len());
         let layers: Vec<_> = stream::iter(0..count).map(open).buffered(OPENED_AT_ONCE).try_collect().await?;
-        Ok(LazyImage { shared: self.clone(), layers: layers.into() })
+        Ok(LazyImage { node: self.clone(), layers: layers.into() })
     }
 
     /// Opens the image of a mount again after a restart, from the directories of [`LazyImage::directories`] as far as they
@@ -114,7 +115,7 @@ impl Layers {
                 None => return self.open_image(repository, image, IfUnindexed::Download).await,
             }
         }
-        Ok(LazyImage { shared: self.clone(), layers: layers.into() })
+        Ok(LazyImage { node: self.clone(), layers: layers.into() })
     }
 
     /// Keeps directories of the span cache until the result is dropped, for a mount whose image is not open yet.
@@ -136,15 +137,17 @@ impl LazyImage {
     ) -> BoxFuture<'a, Option<Self>> {
         Box::pin(async move {
             let settings = IndexSettings { read_timeout, ..IndexSettings::default() };
-            let shared = Arc::new(Layers::new(runtime.clone(), None, settings));
+            let node = Arc::new(Layers::new(runtime.clone(), None, settings));
             let mut layers = Vec::new();
             for directory in directories {
-                layers.push((
-                    shared.open_cached(&data.join("spans").join(directory), &Cipher(None)).await.ok()??,
-                    None,
-                ));
+                let Ok(Some(layer)) =
+                    node.open_cached(&data.join("spans").join(directory), &Cipher(None)).await
+                else {
+                    return None;
+                };
+                layers.push((layer, None));
             }
-            Some(Self { shared, layers: layers.into() })
+            Some(Self { node, layers: layers.into() })
         })
     }
 
@@ -152,7 +155,7 @@ impl LazyImage {
     #[must_use]
     pub fn with(&self, upper: &Self) -> Self {
         Self {
-            shared: self.shared.clone(),
+            node: self.node.clone(),
             layers: self.layers.iter().chain(upper.layers.iter()).cloned().collect(),
         }
     }
@@ -163,7 +166,7 @@ impl LazyImage {
     /// If it has fewer.
     #[must_use]
     pub fn part(&self, layers: Range<usize>) -> Self {
-        Self { shared: self.shared.clone(), layers: self.layers[layers].into() }
+        Self { node: self.node.clone(), layers: self.layers[layers].into() }
     }
 
     /// Whether the index of a layer has turned out to be wrong, so that its reads fail for good.
@@ -254,7 +257,7 @@ impl LazyImage {
     pub fn sync(&self) -> BoxFuture<'_, Result<(), SpanError>> {
         let layers = self.layers.clone();
         Box::pin(
-            self.shared.on_disk(move |disk| layers.iter().try_for_each(|(layer, _)| layer.cached.sync(disk))),
+            self.node.on_disk(move |disk| layers.iter().try_for_each(|(layer, _)| layer.cached.sync(disk))),
         )
     }
 
@@ -265,7 +268,7 @@ impl LazyImage {
     /// If it has no layer.
     pub fn overlay_layer(&self, is_lowest: bool) -> BoxFuture<'_, Result<OverlayLayer, SpanError>> {
         Box::pin(async move {
-            let _permit = self.shared.builds.acquire().await;
+            let _permit = self.node.builds.acquire().await;
             let layers = self.layers.clone();
             let build = move || {
                 let failed = |at: usize, error| index_error(&layers[at].0.index().digest, &error);
@@ -284,14 +287,14 @@ impl LazyImage {
                 }
                 Ok(layer)
             };
-            self.shared.runtime.blocking("read the entries of a layer", build).await?
+            self.node.runtime.blocking("read the entries of a layer", build).await?
         })
     }
 
     /// Merges the entries of the layers.
     pub fn tree(&self) -> BoxFuture<'_, Result<Tree, SpanError>> {
         Box::pin(async move {
-            let _permit = self.shared.builds.acquire().await;
+            let _permit = self.node.builds.acquire().await;
             let layers = self.layers.clone();
             let merge = move || {
                 let mut tree = TreeBuilder::default();
@@ -301,7 +304,7 @@ impl LazyImage {
                 }
                 Ok(tree.finish())
             };
-            self.shared.runtime.blocking("merge layers", merge).await?
+            self.node.runtime.blocking("merge layers", merge).await?
         })
     }
 
@@ -309,11 +312,11 @@ impl LazyImage {
     pub fn cached_tree(&self) -> BoxFuture<'_, Result<Arc<Tree>, SpanError>> {
         Box::pin(async move {
             let key: Vec<_> = self.layers.iter().map(|(layer, _)| layer.serial).collect();
-            if let Some(tree) = self.shared.trees.get(&key) {
+            if let Some(tree) = self.node.trees.get(&key) {
                 return Ok(tree);
             }
             let tree = Arc::new(self.tree().await?);
-            self.shared.trees.insert_with_cost(key, tree.clone(), tree.inodes().len() as u64);
+            self.node.trees.insert_with_cost(key, tree.clone(), tree.inodes().len() as u64);
             Ok(tree)
         })
     }
@@ -349,7 +352,7 @@ impl LazyImage {
     /// indexes that came from other nodes. Retries until the image needs no network.
     pub fn complete(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let runtime = &self.shared.runtime;
+            let runtime = &self.node.runtime;
             let mut backoff = RETRY;
             while let Err(error) = self.try_to_complete().await {
                 tracing::debug!(%error, "downloading the rest of a mounted image failed; retrying");
@@ -359,18 +362,20 @@ impl LazyImage {
     }
 
     async fn try_to_complete(&self) -> Result<(), SpanError> {
-        let began = self.shared.runtime.clock.monotonic();
+        let began = self.node.runtime.clock.monotonic();
         let mut failure = self.fetch(self.recorded_spans().await?, None).await.err();
         // Nodes that start an image together begin at different spans, and so have something to send to each other.
         let mut random = [0; size_of::<usize>()];
-        self.shared.runtime.entropy.fill(&mut random);
+        self.node.runtime.entropy.fill(&mut random);
         let random = usize::from_le_bytes(random);
         let rest = self.layers.iter().enumerate().rev().flat_map(|(position, (layer, _))| {
             let count = layer.index().span_count();
             let first = if layer.index().layout == Layout::Seekable { random % count.max(1) } else { 0 };
             (first..count).chain(0..first).map(move |span| (position, span))
         });
-        failure = self.fetch(rest.collect(), Some(began)).await.err().or(failure);
+        if let Err(error) = self.fetch(rest.collect(), Some(began)).await {
+            failure = Some(error);
+        }
         for (layer, origin) in self.layers.iter().filter(|(layer, _)| !layer.is_rejected()) {
             layer.save().await?;
             if let Some(origin) = origin.as_ref()
@@ -381,15 +386,15 @@ impl LazyImage {
         }
         if failure.is_none() {
             // Close the blobs in the store: while a deleted blob is open, its disk space is not freed.
-            self.layers
-                .iter()
-                .filter_map(|(_, origin)| origin.as_ref())
-                .for_each(|origin| *origin.local.lock() = None);
+            for origin in self.layers.iter().filter_map(|(_, origin)| origin.as_ref()) {
+                *origin.local.lock() = None;
+            }
         }
         failure.map_or(Ok(()), Err)
     }
 
-    /// The spans that earlier starts have read, taken from the layers in turn.
+    /// The spans that earlier starts have read, taken from the layers in turn. Each is a pair of the layer's position
+    /// and the span's number.
     async fn recorded_spans(&self) -> Result<Vec<(usize, usize)>, SpanError> {
         let layers = self.layers.clone();
         let read = move |disk: &dyn Disk| {
@@ -406,7 +411,7 @@ impl LazyImage {
             spans.sort_unstable();
             Ok(spans.into_iter().map(|(_, position, span)| (position, span)).collect())
         };
-        self.shared.on_disk(read).await
+        self.node.on_disk(read).await
     }
 
     /// Gets spans into the cache. With `pauses_since`, the download pauses while readers wait for other spans.
@@ -441,18 +446,20 @@ impl LazyImage {
 
     /// Waits for a permit to download a span, and with `pauses_since` until readers have been quiet.
     async fn take_turn(&self, pauses_since: Option<Duration>) -> Option<SemaphorePermit<'_>> {
-        let clock = &self.shared.runtime.clock;
+        let clock = &self.node.runtime.clock;
         let sum = |count: fn(&Layer) -> u64| self.layers.iter().map(|(layer, _)| count(layer)).sum::<u64>();
         loop {
-            let permit = self.shared.downloads.acquire().await.ok();
+            let permit = self.node.downloads.acquire().await.ok();
             let misses = sum(|layer| layer.misses.load(Ordering::Relaxed));
-            let wants_all = misses * MISSED_SHARE
-                >= sum(|layer| layer.index().span_count() as u64).max(MISSES_MIN * MISSED_SHARE);
-            let since = if wants_all { None } else { pauses_since };
-            let left = since.and_then(|since| self.shared.shared.pauses.left(since, clock.monotonic()));
-            let Some(left) = left else { return permit };
+            let span_count = sum(|layer| layer.index().span_count() as u64);
+            let wants_all = misses >= MISSES_MIN && misses * MISSED_SHARE >= span_count;
+            if wants_all {
+                return permit;
+            }
+            let Some(since) = pauses_since else { return permit };
+            let Some(pause) = self.node.shared.pauses.left(since, clock.monotonic()) else { return permit };
             drop(permit);
-            clock.sleep(left).await;
+            clock.sleep(pause).await;
         }
     }
 }

@@ -73,7 +73,7 @@ impl Layers {
     pub(crate) fn note_awaited(&self, digest: &Digest) -> Arc<Digest> {
         let mut awaited = self.awaited.lock();
         let digest = Arc::new(digest.clone());
-        awaited.retain(|other| other.strong_count() > 0);
+        awaited.retain(|awaited_digest| awaited_digest.strong_count() > 0);
         awaited.push(Arc::downgrade(&digest));
         digest
     }
@@ -119,8 +119,8 @@ impl Layers {
         cipher: &Cipher,
         open: impl Fn() -> F,
     ) -> Result<Bytes, SpanError> {
-        let name = self.index_path(digest, cipher.id().as_deref())?;
-        if let Some(refusal) = self.refusals.get(&name) {
+        let path = self.index_path(digest, cipher.id().as_deref())?;
+        if let Some(refusal) = self.refusals.get(&path) {
             return Err(refusal);
         }
         let mut built = self.build_as(Layout::Seekable, digest, cipher, open().await?).await?;
@@ -128,7 +128,7 @@ impl Layers {
             built = self.build_as(Layout::Unpacked, digest, cipher, open().await?).await?;
         }
         let index = built.map_err(|error| index_error(digest, &error));
-        let index = index.inspect_err(|error| self.refusals.insert(name, error.clone()))?;
+        let index = index.inspect_err(|error| self.refusals.insert(path, error.clone()))?;
         let cipher = cipher.clone();
         self.count_index("built");
         Ok(self.runtime.blocking("encrypt an index", move || cipher.seal(index)).await?)
@@ -163,7 +163,11 @@ impl Layers {
         digest: &Digest,
         step: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, SpanError> {
-        let is_awaited = self.awaited.lock().iter().any(|other| other.upgrade().as_deref() == Some(digest));
+        let is_awaited = self
+            .awaited
+            .lock()
+            .iter()
+            .any(|awaited_digest| awaited_digest.upgrade().as_deref() == Some(digest));
         if is_awaited {
             let _permit = self.builds.acquire().await;
             Ok(self.runtime.blocking("index a layer", step).await?)
@@ -182,11 +186,13 @@ impl Layers {
     ) -> Result<bool, SpanError> {
         let cipher = Cipher(repository.key_of(layer).await?);
         let digest = &layer.digest;
-        Ok(self.has_index(&**repository, digest, &cipher).await?
-            || match cipher.0 {
-                None => self.plain_index(repository, digest, false).await?.is_some(),
-                Some(_) => self.own_index(repository, digest, &cipher).await?.is_some(),
-            })
+        if self.has_index(&**repository, digest, &cipher).await? {
+            return Ok(true);
+        }
+        match cipher.0 {
+            None => Ok(self.plain_index(repository, digest, false).await?.is_some()),
+            Some(_) => Ok(self.own_index(repository, digest, &cipher).await?.is_some()),
+        }
     }
 
     /// The index of a blob as this node has built it; `None` if the repository does not have the blob in this node's
@@ -254,7 +260,8 @@ impl Batch {
     /// The bytes, decrypted.
     pub(crate) fn plain(self) -> impl Iterator<Item = Bytes> {
         self.pieces.into_iter().scan(self.start, move |offset, piece| {
-            let start = std::mem::replace(offset, *offset + piece.len() as u64);
+            let start = *offset;
+            *offset += piece.len() as u64;
             Some(self.cipher.apply(start, piece))
         })
     }

@@ -158,7 +158,8 @@ impl Layer {
         if origin.local.lock().is_some() || self.index().layout != Layout::Seekable {
             return;
         }
-        let ahead = (span + 1..self.index().span_count()).take(streak.saturating_sub(1).min(READ_AHEAD_MAX));
+        let ahead_count = streak.saturating_sub(1).min(READ_AHEAD_MAX);
+        let ahead = (span + 1..self.index().span_count()).take(ahead_count);
         for span in ahead.filter(|span| !self.cached.has(*span)) {
             self.runtime.spawn("read ahead", self.fetch(origin, span, true).map(drop));
         }
@@ -194,8 +195,9 @@ impl Layer {
         let mut progress = self.streamed.subscribe();
         let mut backoff = RETRY;
         let is_failing = clock.monotonic() < self.reader.lock().failing_until;
-        let mut deadline = clock.monotonic()
-            + if is_failing { FAILING_TIMEOUT.min(self.read_timeout) } else { self.read_timeout };
+        let first_timeout =
+            if is_failing { FAILING_TIMEOUT.min(self.read_timeout) } else { self.read_timeout };
+        let mut deadline = clock.monotonic() + first_timeout;
         let mut error = SpanError::Timeout;
         loop {
             if let Some(plain) = self.read_cached(span).await? {
@@ -266,6 +268,8 @@ impl Layer {
                 Ok(None) | Err(_) => self.failures.store(0, Ordering::Relaxed),
             }
         }
+
+        // The span is not available alone, so wait until the stream of the whole layer has reached it.
         let mut progress = self.streamed.subscribe();
         let mut stream = None;
         while !self.cached.has(span) {
@@ -320,13 +324,13 @@ impl Layer {
         self: &Arc<Self>,
         span: usize,
         stored: Bytes,
-        caches: bool,
+        should_cache: bool,
     ) -> Result<Option<Bytes>, SpanError> {
         let layer = self.clone();
         let mut allocation = None;
-        if self.allocation.lock().is_some() && caches {
+        if self.allocation.lock().is_some() && should_cache {
             allocation = Some(self.runtime.budget.empty_allocation(Priority::Push));
-        } else if caches {
+        } else if should_cache {
             allocation = self.runtime.budget.allocate(Priority::Cache, stored.len() as u64).await.ok();
         }
         let accept = move || {
@@ -406,10 +410,12 @@ impl Layer {
     /// layer then fail.
     pub(crate) async fn check(self: &Arc<Self>, origin: &Origin) -> Result<(), SpanError> {
         let index = self.index();
-        let _alone = self.checking.lock().await;
+        let _checking = self.checking.lock().await;
         if self.record.lock().is_verified || self.is_rejected() {
             return Ok(());
         }
+
+        // Index the tar archive again, from the decompressed spans.
         let mut builder = Builder::new(index.digest.clone(), index.tar_size(), Layout::Seekable);
         for span in 0..index.span_count() {
             let plain = self.read_stored(Some(origin), span).await?;
@@ -422,11 +428,13 @@ impl Layer {
             };
             builder = self.runtime.blocking("check an index", push).await?;
         }
+
+        // Both indexes must describe the same archive.
         let layer = self.clone();
         let compare = move || -> Result<bool, IndexError> {
             let file = builder?.finish()?;
-            let (actual, range) =
-                LayerIndex::decode(&file).map(|actual| (actual.clone(), actual.entries_range()))?;
+            let actual = LayerIndex::decode(&file)?;
+            let range = actual.entries_range();
             let entries = actual.entries(&file[range.start as usize..range.end as usize])?;
             Ok(actual.compression == Compression::None
                 && actual.diff_id == layer.index().diff_id
@@ -468,16 +476,19 @@ impl Filler {
         while let Some(output) = self.decompressor.step(&mut input).map_err(|_| damaged())? {
             self.pending.extend_from_slice(output);
             while !self.pending.is_empty() {
-                let range = (self.span < index.span_count())
-                    .then(|| index.stored_range(self.span))
-                    .ok_or_else(damaged)?;
+                if self.span >= index.span_count() {
+                    return Err(damaged());
+                }
+                let range = index.stored_range(self.span);
                 let length = (range.end - range.start) as usize;
                 if self.pending.len() < length {
                     break;
                 }
                 let plain = self.pending.split_to(length).freeze();
                 if !self.layer.cached.has(self.span) {
-                    index.verify(self.span, &plain).then_some(()).ok_or_else(damaged)?;
+                    if !index.verify(self.span, &plain) {
+                        return Err(damaged());
+                    }
                     self.layer.write(self.span, plain).map_err(disk_error)?;
                 }
                 self.span += 1;

@@ -37,7 +37,7 @@ impl Layers {
         directory: &Path,
         cipher: &Cipher,
     ) -> Result<Option<Arc<Layer>>, SpanError> {
-        let _staying = self.directories.read().await;
+        let _read_lock = self.directories.read().await;
         self.open_locked(directory, cipher).await
     }
 
@@ -57,9 +57,9 @@ impl Layers {
         let mut open = self.open.lock();
         open.retain(|_, layer| layer.upgrade().is_some_and(|layer| !layer.is_rejected()));
         let new = Layer::new(self, cached, record, cipher.clone());
-        Ok(Some(
-            open.entry(directory.to_owned()).or_insert_with(|| Arc::downgrade(&new)).upgrade().unwrap_or(new),
-        ))
+        // Another caller may have opened the layer meanwhile.
+        let registered = open.entry(directory.to_owned()).or_insert_with(|| Arc::downgrade(&new));
+        Ok(Some(registered.upgrade().unwrap_or(new)))
     }
 
     /// Opens a directory, and creates it with `index` unless another caller has done so meanwhile.
@@ -74,7 +74,7 @@ impl Layers {
         // of the layer can be read without the index.
         let allocated = self.runtime.budget.allocate(Priority::Push, index.len() as u64).await;
         let _allocation = allocated.map_err(disk_error)?;
-        let _alone = self.directories.write().await;
+        let _write_lock = self.directories.write().await;
         if let Some(layer) = self.open_locked(directory, cipher).await? {
             return Ok(Some(layer));
         }
@@ -86,7 +86,8 @@ impl Layers {
 
     /// Removes a layer whose index is wrong. Indexes of this layer are no longer accepted from other nodes.
     pub(crate) async fn reject(&self, layer: &Layer) -> Result<(), SpanError> {
-        let (_alone, directory) = (self.directories.write().await, layer.cached.directory.clone());
+        let _write_lock = self.directories.write().await;
+        let directory = layer.cached.directory.clone();
         self.recent.remove(&directory);
         self.refusals.insert(directory.clone(), index_error(&layer.index().digest, &IndexError::Damaged));
         let received = self.received_path(&layer.index().digest, &directory)?;
@@ -148,8 +149,8 @@ impl Layers {
         // Get the read order. It also serves as proof: a source sends it only if its repository has the layer.
         let order = match repository.stored_blob(digest).await {
             Ok(Some(_)) => {
-                let own = self.index_directory(digest)?;
-                Some(self.on_disk(move |disk| Ok(order::read(disk, &own))).await?.into())
+                let index_directory = self.index_directory(digest)?;
+                Some(self.on_disk(move |disk| Ok(order::read(disk, &index_directory))).await?.into())
             }
             Ok(None) | Err(_) => self
                 .ask_sources(
@@ -164,9 +165,9 @@ impl Layers {
         let layer = match self.open_cached(&directory, cipher).await? {
             Some(layer) if order.is_some() => layer,
             _ => {
-                let asks = order.is_some() && self.refusals.get(&directory).is_none();
+                let asks_sources = order.is_some() && self.refusals.get(&directory).is_none();
                 let (index, is_verified) =
-                    self.find_index(repository, digest, cipher, asks, otherwise).await?;
+                    self.find_index(repository, digest, cipher, asks_sources, otherwise).await?;
                 self.create(&directory, cipher, index, is_verified)
                     .await?
                     .ok_or_else(|| index_error(digest, &IndexError::Damaged))?

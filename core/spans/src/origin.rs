@@ -50,10 +50,10 @@ impl Origin {
     /// The blob in the store, also if it has arrived since the layer was opened.
     pub(crate) async fn stored(&self, digest: &Digest) -> Option<Blob> {
         let open = self.local.lock().clone();
-        match open {
-            None => self.repository().stored_blob(digest).await.ok()?,
-            open => open,
+        if open.is_some() {
+            return open;
         }
+        self.repository().stored_blob(digest).await.ok()?
     }
 
     /// Fails unless the node can get all of the layer, now and without the login of a client.

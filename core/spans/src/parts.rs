@@ -77,10 +77,10 @@ impl Layers {
             LayerPart::Order => {
                 // Containers on this node record their reads in the span cache.
                 let cached = self.span_directory(&**repository, digest, None)?;
-                let both = move |disk: &dyn Disk| {
+                let read_both_orders = move |disk: &dyn Disk| {
                     Ok([order::read(disk, &cached), order::read(disk, &directory)].concat().into())
                 };
-                self.on_disk(both).await.map(Some)
+                self.on_disk(read_both_orders).await.map(Some)
             }
             LayerPart::Index { key_id: None } | LayerPart::PreparedIndex { .. } => {
                 match self.index_for_member(repository, digest, part, asker).await {
@@ -142,13 +142,14 @@ impl Layers {
     ) -> Result<Option<Bytes>, SpanError> {
         let Some(layer) = self.cached_layer(repository, digest, part).await? else { return Ok(None) };
         let index = layer.index();
-        let cached = layer.clone();
+        let moved_layer = layer.clone();
         match part {
             LayerPart::Order => {
-                self.on_disk(move |disk| Ok(Some(order::read(disk, &cached.cached.directory).into()))).await
+                self.on_disk(move |disk| Ok(Some(order::read(disk, &moved_layer.cached.directory).into())))
+                    .await
             }
             LayerPart::Index { .. } | LayerPart::PreparedIndex { .. } if layer.record.lock().is_verified => {
-                self.on_disk(move |_| cached.cached.index_file().map(Some)).await
+                self.on_disk(move |_| moved_layer.cached.index_file().map(Some)).await
             }
             LayerPart::Range { range, .. } if index.layout == Layout::Seekable => {
                 let span = index.span_at_stored(range.start);
@@ -190,8 +191,11 @@ impl Layers {
         };
         // Check the reference again: the image may have been deleted since the layer was cached.
         let is_in_use = repository.references(digest)?;
-        let layer =
-            layer.filter(|layer| is_in_use && layer.record.lock().repositories.contains(repository.name()));
-        Ok(layer.inspect(|layer| self.recent.insert(layer.cached.directory.clone(), layer.clone())))
+        let Some(layer) = layer else { return Ok(None) };
+        if !is_in_use || !layer.record.lock().repositories.contains(repository.name()) {
+            return Ok(None);
+        }
+        self.recent.insert(layer.cached.directory.clone(), layer.clone());
+        Ok(Some(layer))
     }
 }

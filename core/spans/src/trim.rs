@@ -25,6 +25,14 @@ pub trait IsReferenced: Sync {
     fn is_referenced(&self, repository: &RepositoryName, layer: &Digest) -> Result<bool, SpanError>;
 }
 
+/// A directory of the span cache.
+struct ListedLayer {
+    /// When it was last used, in nanoseconds since 1970.
+    used_ns: i128,
+    record: CacheState,
+    directory: PathBuf,
+}
+
 impl Layers {
     /// Allows trimming. The mounts from before the restart must [keep](Layers::keep_directories) their directories
     /// first.
@@ -54,8 +62,8 @@ impl Layers {
     pub async fn trim(&self, images: &dyn IsReferenced) -> Result<(), SpanError> {
         self.shared.written.store(0, Ordering::Relaxed);
         let mut bytes = 0;
-        for (_, record, directory) in self.list().await? {
-            let _alone = self.directories.write().await;
+        for ListedLayer { record, directory, .. } in self.list().await? {
+            let _write_lock = self.directories.write().await;
             if self.is_in_use(&directory) {
                 continue;
             }
@@ -72,7 +80,7 @@ impl Layers {
 
     /// Closes the layers that nobody reads, and lists all cached layers with their last use, the latest first. The list
     /// is empty until trimming is allowed.
-    async fn list(&self) -> Result<Vec<(i128, CacheState, PathBuf)>, SpanError> {
+    async fn list(&self) -> Result<Vec<ListedLayer>, SpanError> {
         if !self.may_trim.load(Ordering::Relaxed) {
             return Ok(Vec::new());
         }
@@ -90,9 +98,9 @@ impl Layers {
                 let mut record = CacheState::read(disk, &directory).unwrap_or_default();
                 // Spans may have been written after the record.
                 record.bytes = record.bytes.max(disk.used_bytes(&directory.join("data")).unwrap_or(0));
-                entries.push((used_ns(disk, &directory), record, directory));
+                entries.push(ListedLayer { used_ns: used_ns(disk, &directory), record, directory });
             }
-            entries.sort_by_key(|(used, ..)| -used);
+            entries.sort_by_key(|layer| -layer.used_ns);
             Ok(entries)
         };
         self.on_disk(list).await
@@ -100,7 +108,7 @@ impl Layers {
 
     /// Removes a layer unless it was used after `listed_ns`; returns whether it did.
     async fn evict(self: Arc<Self>, directory: PathBuf, listed_ns: i128) -> bool {
-        let _alone = self.directories.write().await;
+        let _write_lock = self.directories.write().await;
         if self.is_in_use(&directory) {
             return false;
         }
@@ -127,13 +135,14 @@ impl Evictable for Layers {
         Box::pin(async move {
             // Ignore an error: a failure of the disk is already logged.
             let layers = self.list().await.unwrap_or_default();
-            let entry = |(used_ns, CacheState { bytes, .. }, directory): (i128, CacheState, PathBuf)| {
+            let entry = |ListedLayer { used_ns, record, directory }| {
+                let bytes = record.bytes;
                 let this = self.clone();
                 let evict =
                     Box::pin(async move { if this.evict(directory, used_ns).await { bytes } else { 0 } });
                 CacheEntry { used_ms: u64::try_from(used_ns / 1_000_000).unwrap_or(0), bytes, evict }
             };
-            layers.into_iter().filter(|(.., directory)| !self.is_in_use(directory)).map(entry).collect()
+            layers.into_iter().filter(|layer| !self.is_in_use(&layer.directory)).map(entry).collect()
         })
     }
 }
