@@ -30,21 +30,21 @@ pub fn replica_holders_lost_together(
     let times: BTreeSet<u64> = lost().map(|member| member.seen_ms).collect();
     times.into_iter().any(|at_ms| {
         let group: Vec<_> =
-            lost().filter(|one| (at_ms..=at_ms + together_ms).contains(&one.seen_ms)).collect();
+            lost().filter(|member| (at_ms..=at_ms + together_ms).contains(&member.seen_ms)).collect();
         if group.len() < copies {
             return false;
         }
         let is_in_group = |node: &_| group.iter().any(|member| member.candidate.node == *node);
-        let there = members.iter().filter(|member| (member.met_ms..=member.seen_ms).contains(&at_ms));
-        let there: Vec<Candidate<'_>> = there.map(|member| member.candidate).collect();
+        let present = members.iter().filter(|member| (member.met_ms..=member.seen_ms).contains(&at_ms));
+        let present: Vec<Candidate<'_>> = present.map(|member| member.candidate).collect();
         // One replica holder is the writer, which may be any member. Rank without zones first, as earlier releases do.
-        let plain = there.iter().map(|candidate| Candidate { zone: "", ..*candidate }).collect();
-        if rank(key, None, plain).nodes.iter().take(copies - 1).all(is_in_group) {
+        let without_zones = present.iter().map(|candidate| Candidate { zone: "", ..*candidate }).collect();
+        if rank(key, None, without_zones).nodes.iter().take(copies - 1).all(is_in_group) {
             return true;
         }
         let mut zones = BTreeSet::new();
         let writers = group.iter().map(|member| member.candidate).filter(|writer| zones.insert(writer.zone));
-        let mut rankings = writers.map(|writer| rank(key, Some(writer.node), there.clone()));
+        let mut rankings = writers.map(|writer| rank(key, Some(writer.node), present.clone()));
         rankings.any(|ranking| ranking.nodes.iter().take(copies).all(is_in_group))
     })
 }

@@ -150,8 +150,8 @@ impl RepositoryEntry {
         self.holders.retain(|_, (_, until)| now < *until);
         self.readers.retain(|(_, at)| now < *at + READ_FOR);
         self.writers.retain(|_, until| now < *until);
-        !(self.holders.is_empty() && self.readers.is_empty() && self.writers.is_empty())
-            || self.may_be_leased(now)
+        let is_empty = self.holders.is_empty() && self.readers.is_empty() && self.writers.is_empty();
+        !is_empty || self.may_be_leased(now)
     }
 }
 
@@ -201,6 +201,8 @@ impl<K: Ord + Clone> Directory<K> {
         if query.wants_lease || entry.reusing(now).count() > ASKED_MAX {
             entry.hot_until = entry.hot_until.max(Some(now + HOT_FOR));
         }
+
+        // List the others: the important holders and some with copies, the latest writers, and readers.
         let mut holders: Vec<_> = entry.holders.iter().filter(|(holder, _)| **holder != node).collect();
         holders.sort_unstable_by_key(|(_, claim)| std::cmp::Reverse(**claim));
         let important = holders.iter().take(ASKED_MAX).filter(|(_, (claim, _))| *claim > Claim::Copy).count();
@@ -252,9 +254,10 @@ impl<K: Ord + Clone> Directory<K> {
     #[must_use]
     pub fn has_many_readers(&self, key: Position, name: &K, members: usize, now: Duration) -> bool {
         self.find(key, name).is_some_and(|entry| {
-            let is_passed =
+            let is_only_passed_through =
                 members > MEMBERS_MAX / 2 && entry.holders.values().all(|(claim, _)| *claim < Claim::Replica);
-            entry.reusing(now).count() > if is_passed { PASSING_READERS_MAX } else { ASKED_MAX / 2 }
+            let readers_max = if is_only_passed_through { PASSING_READERS_MAX } else { ASKED_MAX / 2 };
+            entry.reusing(now).count() > readers_max
         })
     }
 
@@ -294,9 +297,11 @@ impl<K: Ord + Clone> Directory<K> {
     ) -> BTreeMap<NodeId, Vec<Handover<K>>> {
         let mut handovers: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for ((distance, name), entry) in self.near(after).filter(|(_, entry)| !entry.holders.is_empty()) {
+            // An entry has only its XOR distance from this member, which gives back the position of the repository.
+            let key = Position(self.own.0 ^ distance);
             let responsible = |members: &[Neighbour]| {
                 let mut members = members.to_vec();
-                members.sort_unstable_by_key(|(_, position, _)| position.0 ^ self.own.0 ^ distance);
+                members.sort_unstable_by_key(|(_, position, _)| key.distance(*position));
                 members.truncate(DIRECTORY_MEMBERS);
                 members
             };

@@ -242,7 +242,8 @@ impl Lookup {
         match self.witnesses.as_ref()?.verdict(may_answer) {
             Verdict::Unoffered => None,
             Verdict::Confirmed(left) => {
-                (self.found.lease, self.found.is_passed_on) = (Some(left), true);
+                self.found.lease = Some(left);
+                self.found.is_passed_on = true;
                 Some(Vec::new())
             }
             Verdict::Awaits(nodes) if self.witnesses_asked < WITNESSES_MAX => {
@@ -261,7 +262,11 @@ impl Lookup {
     /// Marks those of `nodes` as asked that are neither asked nor avoided yet, and returns them.
     fn ask_once(&mut self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
         nodes.retain(|node| {
-            !self.states.contains_key(node) && self.states.insert(*node, State::Asked).is_none()
+            let is_new = !self.states.contains_key(node);
+            if is_new {
+                self.states.insert(*node, State::Asked);
+            }
+            is_new
         });
         nodes
     }
@@ -309,7 +314,7 @@ impl Lookup {
             })
         };
         let announcements = self.announcements.take().unwrap_or_default();
-        let writers = announcements.iter().filter(|one| !is_found(one)).map(|one| one.node).collect();
+        let writers = announcements.iter().filter(|stamp| !is_found(stamp)).map(|stamp| stamp.node).collect();
         self.ask_once(writers)
     }
 
@@ -330,34 +335,36 @@ impl Lookup {
     fn next_steps(&mut self) -> Vec<NodeId> {
         let mut due = Vec::new();
         let mut counted = 0;
-        let mut passed = 0;
+        let mut closest_failed = 0;
         let mut hedges = 0;
         let radius = self.spacing.map_or(0, |spacing| spacing.of(REGION));
-        let mut reached = 0;
+        let mut reached_distance = 0;
         for (distance, node) in &self.ranked {
             // Search more widely if the closest members failed: the directory entry may be lost with them until the
             // holders notice.
-            let is_blind = passed >= DIRECTORY_MEMBERS && self.found.holders.is_empty();
+            let is_blind = closest_failed >= DIRECTORY_MEMBERS && self.found.holders.is_empty();
             let is_wide = is_blind && self.purpose != Purpose::Register;
-            let wanted = if reached < radius { WIDENED_MAX } else { self.wanted };
-            if counted >= if is_wide { ASKED_MAX } else { wanted } {
+            let wanted = if reached_distance < radius { WIDENED_MAX } else { self.wanted };
+            let needed = if is_wide { ASKED_MAX } else { wanted };
+            if counted >= needed {
                 break;
             }
-            let before = counted;
+            let counted_before = counted;
             match self.states.get(node) {
                 None if self.steps == STEPS_MAX => break,
                 None => {
                     due.push(*node);
-                    (self.steps, counted) = (self.steps + 1, counted + 1);
+                    self.steps += 1;
+                    counted += 1;
                 }
                 Some(State::Asked | State::Answered { counts: true }) => counted += 1,
                 Some(State::Overdue) if hedges == HEDGES_MAX => counted += 1,
                 Some(State::Overdue) => hedges += 1,
-                Some(State::Failed | State::Avoided) => passed += usize::from(counted == 0),
+                Some(State::Failed | State::Avoided) => closest_failed += usize::from(counted == 0),
                 Some(State::Answered { counts: false }) => {}
             }
-            if counted > before {
-                reached = *distance;
+            if counted > counted_before {
+                reached_distance = *distance;
             }
         }
         due
@@ -378,7 +385,7 @@ impl Lookup {
         let closer = closer.into_iter().take(ASKED_MAX).filter(|(hint, _)| *hint != self.own);
         let mut closer: Vec<_> = closer.map(|(hint, at)| (self.key.distance(at), hint)).collect();
         closer.sort_unstable();
-        if let Some(&(distance, _)) = self.ranked.iter().find(|(_, known)| counts && *known == node) {
+        if counts && let Some(&(distance, _)) = self.ranked.iter().find(|(_, known)| *known == node) {
             if self.purpose == Purpose::Change && self.spacing.is_some() {
                 self.follow(distance, &closer);
             }
@@ -403,7 +410,8 @@ impl Lookup {
         }
         // The limits keep a member that names many others from causing many requests.
         for (holder, claim) in listing.holders {
-            let has_room = found.holders.len() < if claim > Claim::Copy { 2 * ASKED_MAX } else { ASKED_MAX };
+            let holders_max = if claim > Claim::Copy { 2 * ASKED_MAX } else { ASKED_MAX };
+            let has_room = found.holders.len() < holders_max;
             if has_room && holder != self.own && !found.answered.contains(&holder) {
                 let known = found.holders.entry(holder).or_insert(claim);
                 *known = claim.max(*known);
@@ -426,9 +434,10 @@ impl Lookup {
 
     /// Asks the closest new members of an answer, even if other answers name closer ones. Otherwise one liar could lead
     /// the whole lookup to its accomplices.
-    fn follow(&mut self, sender: u64, closer: &[(u64, NodeId)]) {
-        let new =
-            closer.iter().filter(|(distance, node)| *distance < sender && !self.states.contains_key(node));
+    fn follow(&mut self, sender_distance: u64, closer: &[(u64, NodeId)]) {
+        let new = closer
+            .iter()
+            .filter(|(distance, node)| *distance < sender_distance && !self.states.contains_key(node));
         let new: Vec<NodeId> =
             new.take(FOLLOWED.min(FOLLOWED_MAX - self.followed)).map(|(_, node)| *node).collect();
         self.followed += new.len();
@@ -462,7 +471,8 @@ impl Lookup {
             Purpose::Locate => self.found.holders.is_empty(),
             Purpose::Register => false,
         };
-        self.has(State::Asked) || (self.has(State::Overdue) && (needs_late || self.found.answered.is_empty()))
+        let waits_for_late = needs_late || self.found.answered.is_empty();
+        self.has(State::Asked) || (self.has(State::Overdue) && waits_for_late)
     }
 
     /// Ends the lookup.
@@ -482,15 +492,17 @@ impl Lookup {
             .copied()
             .filter(|node| is_silent(node) && state(node) != Some(State::Avoided))
             .collect();
-        let has_writers = self.found.writers.iter().all(|writer| self.found.answered.contains(writer));
-        let is_leased = self.purpose == Purpose::Read && self.is_all_hot && horizon.is_some() && has_writers;
+        let have_writers_answered =
+            self.found.writers.iter().all(|writer| self.found.answered.contains(writer));
+        let is_leased =
+            self.purpose == Purpose::Read && self.is_all_hot && horizon.is_some() && have_writers_answered;
         let closest = self.ranked.iter().map_while(|(_, node)| state(node));
         let is_reached =
             closest.filter(|state| matches!(state, State::Answered { .. })).count() >= DIRECTORY_MEMBERS;
         Findings {
             is_exhausted: self.steps == STEPS_MAX && !is_reached && !self.found.is_passed_on,
             replica_holders_away: if self.has_replica_holder { 0 } else { away.len() },
-            lacks_holder: !away.is_empty() || !has_writers,
+            lacks_holder: !away.is_empty() || !have_writers_answered,
             lease: self.found.lease.or(is_leased.then_some(LEASE)),
             horizon,
             silent,

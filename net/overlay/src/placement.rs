@@ -35,23 +35,29 @@ pub struct Ranking {
 /// members come last.
 #[must_use]
 pub fn rank(key: Position, writer: Option<NodeId>, mut candidates: Vec<Candidate<'_>>) -> Ranking {
-    candidates.sort_unstable_by_key(|one| (one.is_crowded, key.distance(one.position), one.node));
-    let roomy = candidates.iter().take(WINDOW).take_while(|one| !one.is_crowded).count();
-    let horizon = if roomy == WINDOW { key.distance(candidates[WINDOW - 1].position) } else { u64::MAX };
+    candidates.sort_unstable_by_key(|member| (member.is_crowded, key.distance(member.position), member.node));
+    let uncrowded = candidates.iter().take(WINDOW).take_while(|member| !member.is_crowded).count();
+    let horizon = if uncrowded == WINDOW { key.distance(candidates[WINDOW - 1].position) } else { u64::MAX };
+
+    // The first `ranked` candidates are in their final order. The next is chosen among those up to `window`.
     let mut ranked = 0;
-    let mut window = roomy;
-    if let Some(at) = candidates.iter().position(|one| Some(one.node) == writer) {
-        candidates[..=at].rotate_right(1);
-        (ranked, window) = (1, window + usize::from(at >= window));
+    let mut window = uncrowded;
+    if let Some(writer_index) = candidates.iter().position(|member| Some(member.node) == writer) {
+        candidates[..=writer_index].rotate_right(1);
+        ranked = 1;
+        if writer_index >= window {
+            window += 1;
+        }
     }
     while ranked < window {
-        let copies =
-            |at: &usize| candidates[..ranked].iter().filter(|one| one.zone == candidates[*at].zone).count();
-        let next = (ranked..window).min_by_key(copies).unwrap_or(ranked);
+        let copies_in_zone = |index: &usize| {
+            candidates[..ranked].iter().filter(|member| member.zone == candidates[*index].zone).count()
+        };
+        let next = (ranked..window).min_by_key(copies_in_zone).unwrap_or(ranked);
         candidates[ranked..=next].rotate_right(1);
         ranked += 1;
     }
-    Ranking { nodes: candidates.into_iter().map(|one| one.node).collect(), horizon }
+    Ranking { nodes: candidates.into_iter().map(|member| member.node).collect(), horizon }
 }
 
 /// What a node knows of the copy on a member.
@@ -92,7 +98,9 @@ pub fn plan(ranking: &[NodeId], copies: usize, mut state: impl FnMut(&NodeId) ->
         replica_holders += usize::from(state != CopyState::Unavailable);
         plan.is_replica_holder |= state == CopyState::Own;
         plan.is_waiting |= state == CopyState::Awaited;
-        plan.chosen.extend((state != CopyState::Own).then_some(*node));
+        if state != CopyState::Own {
+            plan.chosen.push(*node);
+        }
     }
     plan.is_full = replica_holders == copies;
     plan

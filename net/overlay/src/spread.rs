@@ -25,8 +25,9 @@ impl Parts {
     /// The part of the blob whose digest has these hexadecimal digits. All members must agree on it.
     #[must_use]
     pub fn of(hex: &str) -> Self {
-        let first = hex.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok()).unwrap_or(0);
-        Self(1 << (first >> 2))
+        let first_byte = hex.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok()).unwrap_or(0);
+        // The first six bits of the digest select one of the 64 parts.
+        Self(1 << (first_byte >> 2))
     }
 
     /// Each single part.
@@ -67,13 +68,14 @@ impl Not for Parts {
 /// different zones as far as possible, and then the next members by distance.
 #[must_use]
 pub fn rank_parts(key: Position, mut candidates: Vec<Candidate<'_>>) -> Vec<(Parts, Vec<NodeId>)> {
-    candidates.sort_unstable_by_key(|one| (one.is_crowded, key.distance(one.position), one.node));
+    candidates.sort_unstable_by_key(|member| (member.is_crowded, key.distance(member.position), member.node));
     let (window, rest) = candidates.split_at(WINDOW.min(candidates.len()));
     let ranking = |part: Parts| {
-        let drawn = |one: &Candidate<'_>| Position(mix(mix(key.distance(one.position)) ^ part.0));
-        let window = window.iter().map(|one| Candidate { position: drawn(one), ..*one });
+        let hashed_position =
+            |member: &Candidate<'_>| Position(mix(mix(key.distance(member.position)) ^ part.0));
+        let window = window.iter().map(|member| Candidate { position: hashed_position(member), ..*member });
         let mut nodes = rank(Position(0), None, window.collect()).nodes;
-        nodes.extend(rest.iter().take(WINDOW).map(|one| one.node));
+        nodes.extend(rest.iter().take(WINDOW).map(|member| member.node));
         (part, nodes)
     };
     Parts::each().map(ranking).collect()

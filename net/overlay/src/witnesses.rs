@@ -65,13 +65,15 @@ impl Witnesses {
         let mut expects_leases = false;
         match (leasing, spacing) {
             (Leasing::Never, _) => return None,
-            (Leasing::Renews(own), Some(spacing)) => {
+            (Leasing::Renews(own_distance), Some(spacing)) => {
                 let inner = spacing.of(INNER);
-                if own <= inner {
+                if own_distance <= inner {
                     return None;
                 }
                 // Each member prefers different inner members, which spares the closest ones.
-                known.sort_by_key(|(distance, _)| if *distance <= inner { distance ^ own } else { u64::MAX });
+                known.sort_by_key(
+                    |(distance, _)| if *distance <= inner { distance ^ own_distance } else { u64::MAX },
+                );
                 expects_leases = true;
             }
             _ => {}
@@ -90,7 +92,7 @@ impl Witnesses {
         closer: &[(u64, NodeId)],
     ) {
         let lease = lease.filter(|left| match self.leasing {
-            Leasing::Renews(own) => distance < own && *left >= LEASE / 2,
+            Leasing::Renews(own_distance) => distance < own_distance && *left >= LEASE / 2,
             Leasing::Takes | Leasing::Never => true,
         });
         if let Some(left) = lease {
@@ -101,7 +103,7 @@ impl Witnesses {
         // If the tag were hot, a member so close would have a lease.
         self.is_refused |= self.spacing.is_none_or(|spacing| distance <= spacing.of(NEAR));
         // The farthest that make progress come first, which spares the closest.
-        let hints = closer.iter().rev().filter(|(hint, _)| *hint <= distance / 2);
+        let hints = closer.iter().rev().filter(|(hint_distance, _)| *hint_distance <= distance / 2);
         self.answers.insert(node, Answer::Hints(hints.map(|(_, hint)| *hint).collect()));
     }
 
