@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::SharedAccounts;
-use super::provenance::{Provenance, Sources, short};
+use super::provenance::{Provenance, Sources, id_prefix};
 
 const NOTICE_PATH: &str = "/peer/v1/accounts/notice";
 const PAGE_PATH: &str = "/peer/v1/accounts/page";
@@ -138,7 +138,8 @@ impl Exchange {
         loop {
             holders.append(&mut self.announce(keys).await);
             // Do not wait if all storage members keep separate accounts: they will never store the change.
-            let storage = self.peers.discovery.select(|one| (!one.is_cache).then_some(one.shares_accounts));
+            let storage =
+                self.peers.discovery.select(|member| (!member.is_cache).then_some(member.shares_accounts));
             let has_only_separate = !storage.is_empty() && !storage.contains(&true);
             if own + holders.len() >= required || has_only_separate {
                 return Ok(());
@@ -173,19 +174,20 @@ impl Exchange {
         fanout: usize,
         wait: Duration,
     ) -> BTreeSet<NodeId> {
-        let is_target =
-            |one: &Member| one.connected && one.shares_accounts && !told.contains(&short(&one.node));
+        let is_target = |member: &Member| {
+            member.connected && member.shares_accounts && !told.contains(&id_prefix(&member.node))
+        };
         let mut targets =
-            self.peers.discovery.select(|one| is_target(one).then_some((one.node, one.is_cache)));
+            self.peers.discovery.select(|member| is_target(member).then_some((member.node, member.is_cache)));
         if keys.is_empty() || targets.is_empty() || self.accounts.store.is_distrusted() {
             return BTreeSet::new();
         }
         // Shuffle the targets by a random multiplier, so that `truncate` picks a random subset.
         let salt = self.accounts.store.new_writer();
-        targets.sort_by_key(|(node, _)| short(node).wrapping_mul(salt | 1));
+        targets.sort_by_key(|(node, _)| id_prefix(node).wrapping_mul(salt | 1));
         targets.truncate(fanout);
         let now_told = targets.iter().map(|(node, _)| *node).chain([self.peers.discovery.id()]);
-        let told = now_told.map(|node| short(&node)).chain(told).take(TOLD_MAX).collect();
+        let told = now_told.map(|node| id_prefix(&node)).chain(told).take(TOLD_MAX).collect();
         let Some((body, limit)) = self.notice(keys, told, wait / 2).await else { return BTreeSet::new() };
         let silent = self.peers.statuses.silent();
         let mut waiting = Vec::new();
@@ -208,7 +210,9 @@ impl Exchange {
                     _ => {}
                 }
             });
-            waiting.extend((!silent.contains(&node)).then_some(stored));
+            if !silent.contains(&node) {
+                waiting.push(stored);
+            }
         }
         join_all(waiting).await.into_iter().filter_map(|stored| stored.ok().flatten()).collect()
     }
@@ -238,24 +242,29 @@ impl Exchange {
 
     /// Makes a member fetch all that it lacks from this node.
     pub async fn hand_to(&self, node: &NodeId) -> Result<(), PeerError> {
-        let notice =
-            Notice { is_too_large: true, told: vec![short(&self.peers.discovery.id())], ..Notice::default() };
+        let notice = Notice {
+            is_too_large: true,
+            told: vec![id_prefix(&self.peers.discovery.id())],
+            ..Notice::default()
+        };
         self.ask::<Receipt>(node, NOTICE_PATH, &notice, PAGE_WITHIN).await.map(drop)
     }
 
     /// Before this node leaves, makes a storage member fetch the records that only this node may have. Returns `false`
     /// if storage members share the accounts, but none of them fetched the records.
     pub async fn hand_over(&self) -> bool {
-        let is_sharer = |one: &Member| one.shares_accounts && !one.is_cache;
+        let is_sharer = |member: &Member| member.shares_accounts && !member.is_cache;
         let members = self.peers.connected();
-        for member in
-            members.iter().filter(|one| is_sharer(one) && self.peers.answers(one)).take(HANDED_TO_MAX)
+        for member in members
+            .iter()
+            .filter(|member| is_sharer(member) && self.peers.answers(member))
+            .take(HANDED_TO_MAX)
         {
             if self.hand_to(&member.node).await.is_ok() {
                 return true;
             }
         }
-        self.peers.discovery.select(|one| is_sharer(one).then_some(())).is_empty()
+        self.peers.discovery.select(|member| is_sharer(member).then_some(())).is_empty()
     }
 
     /// Compares the records with those of a member, and fetches what differs. The member does the same. Returns the
@@ -274,7 +283,8 @@ impl Exchange {
         let receipt: Receipt = answer.and_then(parsed).map_err(ExchangeError::Unreachable)?;
         let is_saved = self.accounts.store.read(|_| ()).await.is_some();
         let is_equal = Some(receipt.checksum) == self.accounts.store.checksum();
-        let changed = match if is_equal { Ok(BTreeSet::new()) } else { self.fetch(node).await } {
+        let fetched = if is_equal { Ok(BTreeSet::new()) } else { self.fetch(node).await };
+        let changed = match fetched {
             // Not an error: a member with a full disk serves no records, and must not stop this node from serving
             // clients.
             Err(ExchangeError::Interrupted(PeerError::Status(StatusCode::NOT_FOUND))) => {
@@ -319,7 +329,9 @@ impl Exchange {
         let mut after = String::new();
         loop {
             let page = self.page_of(node, &after).await?;
-            page.records.iter().for_each(|(key, record)| table.merge(key, record));
+            for (key, record) in &page.records {
+                table.merge(key, record);
+            }
             match page.next {
                 Some(next) if next > after => after = next,
                 _ => return Ok(table),
@@ -388,7 +400,9 @@ impl Exchange {
         let node = *node;
         let merged = store.change(move |table, now, view| {
             let provenance = Provenance::change(view, |own| own.sources.add(&node, &sources, now.time_ms))?;
-            records.iter().for_each(|(key, record)| table.merge(key, record));
+            for (key, record) in &records {
+                table.merge(key, record);
+            }
             table.forget_tombstones(now.time_ms);
             Ok(((), provenance))
         });
@@ -447,8 +461,13 @@ impl Exchange {
         });
         let store = &self.accounts.store;
         let page = page.await;
-        let page = if store.is_distrusted() { None } else { page.zip(store.sources().ok()) };
-        page.map_or_else(Response::unknown, |(page, sources)| Response::json(&Page { sources, ..page }))
+        if store.is_distrusted() {
+            return Response::unknown();
+        }
+        match (page, store.sources().ok()) {
+            (Some(page), Some(sources)) => Response::json(&Page { sources, ..page }),
+            _ => Response::unknown(),
+        }
     }
 
     fn is_current(&self) -> bool {

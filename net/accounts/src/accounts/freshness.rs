@@ -77,7 +77,8 @@ impl Freshness {
         if self.was_suspended() {
             self.tick();
         }
-        Some(self.doubts.load(SeqCst)).filter(|doubts| *doubts != self.cleared.load(SeqCst))
+        let doubts = self.doubts.load(SeqCst);
+        if doubts == self.cleared.load(SeqCst) { None } else { Some(doubts) }
     }
 
     /// Ends the catch-up for which `pending` returned `doubts`, and wakes the waiting requests.
@@ -125,8 +126,10 @@ impl Freshness {
 
     /// A reason to refuse clients that waiting for a catch-up would not resolve.
     pub(crate) fn problem(&self) -> Option<NotCaughtUp> {
-        let unstored = self.has_unstored.load(SeqCst).then_some(NotCaughtUp::Unstored);
-        unstored.or(self.is_isolated.load(SeqCst).then_some(NotCaughtUp::Isolated))
+        if self.has_unstored.load(SeqCst) {
+            return Some(NotCaughtUp::Unstored);
+        }
+        self.is_isolated.load(SeqCst).then_some(NotCaughtUp::Isolated)
     }
 
     fn was_suspended(&self) -> bool {

@@ -41,9 +41,9 @@ impl SharedLedger {
         if store.is_distrusted() {
             return Err(unavailable(super::NotCaughtUp::Distrusted));
         }
-        let (shared, own): (Vec<_>, Vec<_>) =
-            changes.iter().cloned().partition(|one| merge::is_shared(&one.key));
-        let mut rows = shared.into_iter().map(|one| (one.key, one.after)).collect();
+        let (shared, unshared): (Vec<_>, Vec<_>) =
+            changes.iter().cloned().partition(|change| merge::is_shared(&change.key));
+        let mut rows = shared.into_iter().map(|change| (change.key, change.after)).collect();
         store.add_signing_secrets(&mut rows);
         let changed = store.change(move |table, now, view| {
             for AccountChange { key, before, .. } in changes {
@@ -52,7 +52,7 @@ impl SharedLedger {
                 }
             }
             table.write(&rows, now).map_err(unavailable)?;
-            Ok((Ok(Vec::new()), own))
+            Ok((Ok(Vec::new()), unshared))
         });
         let changed = changed.await?;
         if !changed.keys.is_empty() {
@@ -81,7 +81,9 @@ impl SharedLedger {
 impl Ledger for SharedLedger {
     async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
         match command {
-            Command::ChangeAccounts { changes } if changes.iter().any(|one| merge::is_shared(&one.key)) => {
+            Command::ChangeAccounts { changes }
+                if changes.iter().any(|change| merge::is_shared(&change.key)) =>
+            {
                 self.change_rows(changes).await
             }
             Command::PutManifest(put) if self.accounts.is_shared() => {

@@ -34,7 +34,7 @@ pub(super) struct Provenance {
 }
 
 /// The first 8 bytes of a node id.
-pub(super) fn short(node: &NodeId) -> u64 {
+pub(super) fn id_prefix(node: &NodeId) -> u64 {
     node.0.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
@@ -42,7 +42,7 @@ impl Sources {
     /// Adds a member that has sent changes now, with its own sources.
     pub(super) fn add(&mut self, node: &NodeId, theirs: &Self, now_ms: u64) {
         self.others_ms = self.others_ms.max(theirs.others_ms.min(now_ms));
-        for (id, at_ms) in theirs.latest_ms.iter().take(SOURCES_MAX).chain([(&short(node), &now_ms)]) {
+        for (id, at_ms) in theirs.latest_ms.iter().take(SOURCES_MAX).chain([(&id_prefix(node), &now_ms)]) {
             let known_ms = self.latest_ms.entry(*id).or_default();
             *known_ms = now_ms.min(*at_ms).max(*known_ms);
         }
@@ -56,7 +56,7 @@ impl Sources {
 
     /// Whether changes may have come from `node` at or after `since_ms`.
     pub(super) fn include(&self, node: &NodeId, since_ms: u64) -> bool {
-        *self.latest_ms.get(&short(node)).unwrap_or(&self.others_ms) >= since_ms
+        *self.latest_ms.get(&id_prefix(node)).unwrap_or(&self.others_ms) >= since_ms
     }
 }
 
@@ -76,10 +76,11 @@ impl Provenance {
         if after == before {
             return Ok(Vec::new());
         }
-        let after = (after != Self::default())
-            .then(|| serde_json::to_string(&after))
-            .transpose()
-            .map_err(unavailable)?;
+        let after = if after == Self::default() {
+            None
+        } else {
+            Some(serde_json::to_string(&after).map_err(unavailable)?)
+        };
         Ok(vec![AccountChange { key: ROW.to_owned(), before: view.row(ROW)?, after }])
     }
 }

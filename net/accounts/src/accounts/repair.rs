@@ -78,12 +78,16 @@ impl Exchange {
                 asked.insert(member.node);
             }
             let has_met_one = !peers.discovery.select(|member| member.is_ready().then_some(())).is_empty();
-            let limit = match (members.is_empty(), is_new) {
-                (false, false) => SEARCH,
-                (false, true) => FIRST_SEARCH,
-                (true, _) if !is_new || knows_sharers || peers.is_only_member() => return outcome,
-                (true, _) if has_met_one => SEARCH / 2,
-                (true, _) => FIRST_SEARCH,
+            let limit = if members.is_empty() {
+                // Only a new member that knows no sharer yet keeps looking for one.
+                if !is_new || knows_sharers || peers.is_only_member() {
+                    return outcome;
+                }
+                if has_met_one { SEARCH / 2 } else { FIRST_SEARCH }
+            } else if is_new {
+                FIRST_SEARCH
+            } else {
+                SEARCH
             };
             if clock.monotonic() > begun + limit {
                 return outcome;
@@ -145,7 +149,8 @@ impl Exchange {
             return;
         }
         let add = move |table: &mut Table, now| {
-            write_own(table, &Vec::from_iter(key.map(|(key, text)| (key, Some(text)))), now);
+            let rows = Vec::from_iter(key.map(|(key, text)| (key, Some(text))));
+            write_own(table, &rows, now);
             if lacks_logins {
                 require_logins(table, now);
             }
@@ -164,7 +169,7 @@ impl Exchange {
             && members.iter().any(|member| !member.is_cache)
             && members
                 .iter()
-                .all(|one| !one.connected && now_ms.saturating_sub(one.seen_ms) > ISOLATED_AFTER_MS);
+                .all(|member| !member.connected && now_ms.saturating_sub(member.seen_ms) > ISOLATED_AFTER_MS);
         if self.accounts.freshness.set_isolated(is_isolated)
             && let Some(problem) = self.accounts.problem()
         {
@@ -194,7 +199,8 @@ impl SharedAccounts {
             if exposed.is_empty() {
                 return;
             }
-            let token_key = (table.token_keys().len() == exposed.len()).then_some(token_key);
+            let are_all_exposed = table.token_keys().len() == exposed.len();
+            let token_key = are_all_exposed.then_some(token_key);
             let old = exposed.into_iter().chain(table.keys(SCAN_KEY_ROWS).cloned());
             let mut rows: Vec<_> = old.map(|key| (key, None)).collect();
             rows.extend(token_key.into_iter().chain([scan_key]).map(|(key, text)| (key, Some(text))));

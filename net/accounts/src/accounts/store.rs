@@ -153,7 +153,7 @@ impl Store {
     /// Marks the records as distrusted if changes have come from an `excluded` member since its exclusion. Returns the
     /// time from which the records are distrusted, if they are.
     pub async fn distrust(&self, excluded: Vec<(NodeId, u64)>) -> Result<Option<u64>, LedgerError> {
-        let _alone = self.state.write().await;
+        let _exclusive = self.state.write().await;
         let changes = Provenance::change(&self.ledger()?.view()?, |own| {
             let since = excluded.iter().filter(|(node, at_ms)| own.sources.include(node, *at_ms));
             own.distrusted_ms = since.map(|(_, at_ms)| *at_ms).chain(own.distrusted_ms).min();
@@ -321,7 +321,9 @@ impl Store {
                 return Err(unavailable("the accounts or settings have changed meanwhile: try again"));
             }
             let present = own.rows.clone();
-            own.rows.iter_mut().for_each(|(key, text)| store.access.add_signing_secret(key, text));
+            for (key, text) in &mut own.rows {
+                store.access.add_signing_secret(key, text);
+            }
             table.adopt(&own, store.now(store.new_writer())).map_err(unavailable)?;
             // The rows stay as they are until the marker is stored, so that a crash leaves the node as it was.
             store.set_marker(None).await?;
@@ -446,7 +448,9 @@ impl Store {
             };
             rows.retain(|(key, _)| merge::is_shared(key));
             group.extend(record_changes(&view, key, &state.table, &rows)?);
-            groups.extend((!group.is_empty()).then_some((rank, group)));
+            if !group.is_empty() {
+                groups.push((rank, group));
+            }
         }
         drop(view);
         groups.sort_by_key(|(rank, _)| *rank);
@@ -460,9 +464,10 @@ impl Store {
     async fn submit(&self, groups: Vec<Vec<AccountChange>>) -> Result<u64, LedgerError> {
         let size = |changes: &[AccountChange]| -> usize {
             let text = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-            changes.iter().map(|one| one.key.len() + text(&one.before) + text(&one.after)).sum()
+            changes.iter().map(|change| change.key.len() + text(&change.before) + text(&change.after)).sum()
         };
-        let (mut commands, mut bytes): (Vec<Vec<AccountChange>>, usize) = (Vec::new(), 0);
+        let mut commands: Vec<Vec<AccountChange>> = Vec::new();
+        let mut bytes = 0;
         for group in groups {
             bytes += size(&group);
             match commands.last_mut() {
@@ -588,7 +593,8 @@ fn record_changes(
         let (part, more) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
         let key = format!("{prefix}{number:02}");
         changes.extend(change(&key, before.remove(&key), Some(part.to_owned())));
-        (rest, number) = (more, number + 1);
+        rest = more;
+        number += 1;
     }
     changes.extend(before.into_iter().filter_map(|(key, text)| change(&key, Some(text), None)));
     Ok(changes)
