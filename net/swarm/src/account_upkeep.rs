@@ -96,11 +96,13 @@ impl AccountUpkeep {
             return None;
         }
         let now_ms = self.connection.runtime.clock.unix_ms();
-        if store.read(|table| table.has_expired_tombstones(now_ms)).await != Some(false)
-            && let Err(error) = store.edit(move |table, _| table.forget_tombstones(now_ms)).await
+        let needs_tidying = store.read(|table| table.has_expired_tombstones(now_ms)).await != Some(false);
+        if needs_tidying && let Err(error) = store.edit(move |table, _| table.forget_tombstones(now_ms)).await
         {
             tracing::debug!(%error, "tidying the shared accounts failed; retrying");
         }
+
+        // Choose the members to compare with. `greeted` has the session in which each was last considered.
         let mut due = self.connection.accounts.take_differing();
         let own_instance = exchange.peers.discovery.instance();
         let members = exchange.sharers();
@@ -112,12 +114,16 @@ impl AccountUpkeep {
             if greeted.get(&member.node) != Some((member.session_ms, own_instance)) {
                 greeted.insert(member.node, (member.session_ms, own_instance));
                 let is_due = due.len() < ASKED_AT_ONCE && (greets_all || has_returned(member));
-                due.extend(is_due.then_some(member.node));
+                if is_due {
+                    due.insert(member.node);
+                }
             }
         }
         if !due.is_empty() && freshness.is_out_of_touch() {
             freshness.doubt();
         }
+
+        // Catch up if requests are waiting for that.
         if let Some(doubts) = freshness.pending() {
             match exchange.search().await {
                 Search::Interrupted => return None,
@@ -135,6 +141,7 @@ impl AccountUpkeep {
             exchange.note_isolation();
             freshness.clear(doubts);
         }
+
         let repairs = due.iter().map(|node| async move {
             match exchange.repair(node).await {
                 Ok((changed, _)) => drop(exchange.pass_on(changed, Vec::new(), Duration::ZERO)),
@@ -149,10 +156,11 @@ impl AccountUpkeep {
         });
         join_all(repairs).await;
         // Replace exposed keys: the other side of a partition may have made its keys without knowing of all exclusions.
-        if exchange
+        let has_waited = exchange
             .peers
             .joined_at
-            .is_none_or(|at| self.connection.runtime.clock.monotonic() > at + KEYS_REPLACED_WITHIN)
+            .is_none_or(|at| self.connection.runtime.clock.monotonic() > at + KEYS_REPLACED_WITHIN);
+        if has_waited
             && let Err(error) =
                 self.connection.accounts.replace_exposed_keys(self.connection.exclusions()).await
         {

@@ -64,7 +64,7 @@ impl Builds {
             return Ok(LatestBuild::None);
         }
         let mut answers = self.gather(repository, tag).await?;
-        if choose(&answers).is_some() && self.is_beside(repository, &name).await {
+        if choose(&answers).is_some() && self.is_in_registry_beside(repository, &name).await {
             return Ok(LatestBuild::None);
         }
         while let Some((node, build)) = choose(&answers) {
@@ -106,8 +106,9 @@ impl Builds {
             let asking = self.ask(member, repository, tag, Wanted::Description);
             async move { Some((node, asking.await?)) }
         };
-        let (own, others) = join(ask(&own), join_all(members.iter().map(ask))).await;
-        let mut answers: BTreeMap<_, _> = own.into_iter().chain(others.into_iter().flatten()).collect();
+        let (own_answer, other_answers) = join(ask(&own), join_all(members.iter().map(ask))).await;
+        let mut answers: BTreeMap<_, _> =
+            own_answer.into_iter().chain(other_answers.into_iter().flatten()).collect();
         // The directory may have left out the builder of a stored image.
         let stored = answers.values().filter_map(|answer| answer.stored.as_ref()?.builder.parse().ok());
         let mut builders: Vec<NodeId> = stored.collect();
@@ -166,7 +167,10 @@ impl Builds {
             let is_builder = wanted == Wanted::Content || peers.statuses.had_engines(&node);
             let patience = if is_builder { GONE_AFTER } else { SILENT_AFTER };
             let asking = Box::pin(peers.client.json::<BuildAnswer>(&node, &path, ANSWER_MAX));
-            let mut answer = peers.unless_silent(&node, Asked::Content, patience, asking).await.ok()??;
+            let Ok(Some(mut answer)) = peers.unless_silent(&node, Asked::Content, patience, asking).await
+            else {
+                return None;
+            };
             answer.own.take_if(|own| own.builder != node.to_string());
             answer.failure = answer.failure.map(|failure| format!("{}: {failure}", label(&member)));
             Some(answer)
@@ -224,11 +228,14 @@ impl Builds {
         let found =
             Build { builder, image: digest.clone(), built_ms: image.built_ms, seen_ms, manifest: None };
         let noted = self.records.change(repository, tag, |record| {
-            if record.own.as_ref().is_none_or(|own| own.image != found.image || own.builder != found.builder)
-            {
+            let is_known = record
+                .own
+                .as_ref()
+                .is_some_and(|own| own.image == found.image && own.builder == found.builder);
+            if !is_known {
                 // The earlier result tells which layers are compressed already.
-                record.own =
-                    Some(Build { manifest: record.own.take().and_then(|own| own.manifest), ..found });
+                let manifest = record.own.take().and_then(|own| own.manifest);
+                record.own = Some(Build { manifest, ..found });
             }
         });
         let build = noted.await.own?;
@@ -249,7 +256,8 @@ impl Builds {
         let build = Build { manifest: Some(manifest), ..build };
         let remember = |record: &mut records::KnownBuild| {
             if record.own.as_ref().is_some_and(|own| own.image == build.image) {
-                (record.own, record.served) = (Some(build.clone()), Some(build.clone()));
+                record.own = Some(build.clone());
+                record.served = Some(build.clone());
             }
         };
         self.records.change(repository, tag, remember).await;
@@ -257,7 +265,7 @@ impl Builds {
     }
 
     /// Whether the registry beside this node has a tag, which then takes precedence over the engines of members.
-    async fn is_beside(&self, repository: &RepositoryName, tag: &Reference) -> bool {
+    async fn is_in_registry_beside(&self, repository: &RepositoryName, tag: &Reference) -> bool {
         let Some(beside) = self.sources(SourceKind::Beside).pop() else { return false };
         matches!(beside.manifest(&RequestContext::anonymous(repository), tag).await, Ok(Some(_)))
     }

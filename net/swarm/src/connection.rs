@@ -216,7 +216,8 @@ impl Connection {
         running.as_ref().map(|(running, _)| running.clone())
     }
 
-    pub(crate) async fn run(&self, token: Token, entry: JoinKind) -> Result<(), SwarmError> {
+    /// Connects to the swarm of `token`, and starts the parts.
+    pub(crate) async fn run(&self, token: Token, join_kind: JoinKind) -> Result<(), SwarmError> {
         let (registry, engines) =
             self.registry.get().cloned().ok_or_else(|| {
                 SwarmError::Start(StartError::Other("the node has no registry yet".to_owned()))
@@ -226,20 +227,28 @@ impl Connection {
         let position = position_of_node(&key.id());
         let is_cache = self.settings.role == Role::Cache;
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
+
+        // Prepare the accounts and the ledger for this swarm.
         let mut remembered = self.state.members().await;
         let was_member = !remembered.is_empty() || registry.stored().view()?.member()?.is_some();
         self.accounts
-            .enter(&token, entry == JoinKind::Founder, was_member, self.joining.note_joining())
+            .enter(&token, join_kind == JoinKind::Founder, was_member, self.joining.note_joining())
             .await?;
-        self.joining.prepare(&token, entry == JoinKind::Founder, &registry, &remembered).await?;
+        self.joining.prepare(&token, join_kind == JoinKind::Founder, &registry, &remembered).await?;
         self.joining.take_back_from_excluded(&registry).await?;
+
+        // Shut out the members that rotations of the secret have excluded.
         let generation = StoredGeneration::load(&self.state, &token).await;
         remembered.retain(|member| !generation.excludes(&member.node));
         let mut former = self.state.former(self.runtime.clock.unix_ms(), &token).await?;
         let excluded = Vec::from_iter(generation.excluded.keys().filter_map(|id| id.parse().ok()));
-        former.iter_mut().for_each(|former| former.excluded.clone_from(&excluded));
+        for former_secret in &mut former {
+            former_secret.excluded.clone_from(&excluded);
+        }
         let generation = Arc::new(Mutex::new(generation));
-        let is_confirmed = watch::Sender::new(entry != JoinKind::Returner || remembered.is_empty());
+        let is_confirmed = watch::Sender::new(join_kind != JoinKind::Returner || remembered.is_empty());
+
+        // Describe this node to the members, and open the port.
         let announced = self.accounts.to_announce();
         if announced.has_logins {
             self.joining.withdraw_open_pushes(&registry, &remembered).await?;
@@ -271,15 +280,17 @@ impl Connection {
             lookups: self.lookups.clone(),
         };
         self.upstreams.lock().clone_from(&settings.upstreams);
-        let (discovery, mut incoming) = self.take_place(settings).await?;
+        let (discovery, mut incoming) = self.start_discovery(settings).await?;
         registry.set_member(Some(Identity { node: key.id(), accounts: announced.has_logins })).await?;
+
+        // Build the parts, and start their tasks.
         let (stop, stopping) = shutdown();
         let peers = Arc::new(Peers {
             runtime: self.runtime.clone(),
             key,
             retired_keys: self.state.retired_keys().await?,
             position,
-            joined_at: (entry != JoinKind::Founder).then(|| self.runtime.clock.monotonic()),
+            joined_at: (join_kind != JoinKind::Founder).then(|| self.runtime.clock.monotonic()),
             stopping,
             client: MemberClient::new(
                 self.runtime.clone(),
@@ -313,13 +324,33 @@ impl Connection {
         let secrets = SecretWatch { peers, state, token, generation, is_confirmed, excluded_by };
         let running = Arc::new(self.start_parts(secrets, is_pure_cache).await);
         self.pass_on_guests(&mut incoming);
+        self.accept_members(&running, incoming);
+        match guest {
+            Some(guest) => running.peers.spawn("greetings", running.clone().run_as_guest(guest)),
+            None => running
+                .peers
+                .spawn("members to remember", keep_saving_members(running.clone(), self.state.clone())),
+        }
+
+        // Publish the parts.
+        self.is_member.store(true, Ordering::SeqCst);
+        *self.running.write() = Some((running.clone(), stop));
+        self.accounts.on_connect(&running.peers, announced);
+        *self.failed_reconnection.lock() = None;
+        self.connected.notify_one();
+        self.entered.notify_one();
+        Ok(())
+    }
+
+    /// Hands each connection of a member to the piece exchange, the uploads or the HTTP server, in the background.
+    fn accept_members(&self, running: &Arc<Running>, mut incoming: Incoming) {
         let connections = self.connections.clone();
         let runtime = self.runtime.clone();
         let uploads = self.uploads.clone();
         let rotations = self.rotations.clone();
         let opened_at = rotations.load(Ordering::SeqCst);
         // Weak, so that this task keeps no parts alive.
-        let accepting = Arc::downgrade(&running);
+        let accepting = Arc::downgrade(running);
         self.runtime.spawn("connections of members", async move {
             while let Some(mut stream) = incoming.next().await {
                 let rotations = rotations.clone();
@@ -330,8 +361,8 @@ impl Connection {
                 let connections = connections.clone();
                 let uploads = uploads.clone();
                 runtime.spawn("connection of a member", async move {
-                    let Some((stream, first)) = running.pieces.accept(stream).await else { return };
-                    if first == *uploads::INTRODUCTION {
+                    let Some((stream, first_bytes)) = running.pieces.accept(stream).await else { return };
+                    if first_bytes == *uploads::INTRODUCTION {
                         uploads.accept(&running.peers, stream).await;
                     } else {
                         // The server may have been stopped.
@@ -340,17 +371,6 @@ impl Connection {
                 });
             }
         });
-        match guest {
-            Some(guest) => running.peers.spawn("greetings", running.clone().run_as_guest(guest)),
-            None => running.peers.spawn("members to remember", remember(running.clone(), self.state.clone())),
-        }
-        self.is_member.store(true, Ordering::SeqCst);
-        *self.running.write() = Some((running.clone(), stop));
-        self.accounts.on_connect(&running.peers, announced);
-        *self.failed_reconnection.lock() = None;
-        self.connected.notify_one();
-        self.entered.notify_one();
-        Ok(())
     }
 
     /// Builds the parts of a member on each other, and starts their background tasks.
@@ -438,7 +458,7 @@ impl Connection {
     }
 
     /// Starts the discovery service. Retries while the service of a swarm that was just left still holds the port.
-    async fn take_place(
+    async fn start_discovery(
         &self,
         settings: dockless_transport::Settings,
     ) -> Result<(Discovery, Incoming), StartError> {
@@ -489,7 +509,9 @@ impl Connection {
         self.has_left.store(true, Ordering::Relaxed);
         self.accounts.on_disconnect();
         let stopped = self.running.write().take();
-        stopped.inspect(|(running, _)| running.peers.discovery.close());
+        if let Some((running, _)) = &stopped {
+            running.peers.discovery.close();
+        }
     }
 
     /// Whether this is a new storage member that has yet to get its share of the replicas.
@@ -520,6 +542,7 @@ impl Connection {
         self.reconnect(token).await
     }
 
+    /// Whether the members have an outdated description of this node.
     pub(crate) fn is_misannounced(&self) -> bool {
         let has_other_upstreams = self
             .running()
@@ -547,31 +570,31 @@ impl Connection {
     }
 }
 
-/// Saves the list of members while the node is in the swarm, and deletes old records of deletions and old pieces.
-async fn remember(running: Arc<Running>, state: State) {
+/// Saves the list of members while the node is in the swarm, and deletes old pieces.
+async fn keep_saving_members(running: Arc<Running>, state: State) {
     let mut written = Vec::new();
     loop {
         let mut changes = running.peers.discovery.changes();
         let members = running.peers.discovery.members();
         // Compare `seen_ms` by the hour, so that the saved time stays roughly current without a write in every round.
-        let now: Vec<_> = members
+        let current: Vec<_> = members
             .into_iter()
-            .map(|one| {
+            .map(|member| {
                 (
-                    one.node,
-                    one.addresses,
-                    one.session_ms,
-                    one.idle,
-                    one.is_cache,
-                    one.zone,
-                    one.shares_accounts,
-                    one.seen_ms / 3_600_000,
+                    member.node,
+                    member.addresses,
+                    member.session_ms,
+                    member.idle,
+                    member.is_cache,
+                    member.zone,
+                    member.shares_accounts,
+                    member.seen_ms / 3_600_000,
                 )
             })
             .collect();
-        if now != written {
+        if current != written {
             match running.save_members(&state).await {
-                Ok(()) => written = now,
+                Ok(()) => written = current,
                 Err(error) => tracing::warn!(%error, "saving the list of members failed; retrying"),
             }
         }
@@ -579,7 +602,10 @@ async fn remember(running: Arc<Running>, state: State) {
         // A change or the time limit both start the next round.
         let _ = timeout(&*running.peers.runtime.clock, REMEMBER_EVERY, changes.changed()).await;
         // The first member is saved at once: without it, a node that restarts takes itself for the whole swarm.
-        let is_first = matches!(&running.peers.discovery.members()[..], [one] if written.is_empty() && !one.addresses.is_empty());
+        let is_first = match &running.peers.discovery.members()[..] {
+            [member] => written.is_empty() && !member.addresses.is_empty(),
+            _ => false,
+        };
         if !is_first {
             running.peers.runtime.clock.sleep(SETTLED_WITHIN).await;
         }

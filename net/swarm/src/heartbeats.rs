@@ -145,15 +145,18 @@ impl Heartbeats {
         let nodes = members.iter().map(|member| member.node);
         let witnesses = self.peers.discovery.closest_of(&self.peers.discovery.id().0, nodes, WITNESSES);
         let mut chosen = witnesses.clone();
-        chosen.extend(round.checked_rem(members.len()).map(|turn| members[turn].node));
+        if let Some(turn) = round.checked_rem(members.len()) {
+            chosen.push(members[turn].node);
+        }
         let silent = self.peers.statuses.silent();
-        let is_uncertain = |one: &&Member| {
-            silent.contains(&one.node)
-                || (compat::has_directories(one) && !self.peers.statuses.of(one).is_registered)
+        let is_uncertain = |member: &&Member| {
+            silent.contains(&member.node)
+                || (compat::has_directories(member) && !self.peers.statuses.of(member).is_registered)
         };
-        let mut uncertain: Vec<NodeId> = members.iter().filter(is_uncertain).map(|one| one.node).collect();
-        let first = (round * UNCERTAIN_MAX).checked_rem(uncertain.len()).unwrap_or(0);
-        uncertain.rotate_left(first);
+        let mut uncertain: Vec<NodeId> =
+            members.iter().filter(is_uncertain).map(|member| member.node).collect();
+        let start = (round * UNCERTAIN_MAX).checked_rem(uncertain.len()).unwrap_or(0);
+        uncertain.rotate_left(start);
         chosen.extend(uncertain.into_iter().take(UNCERTAIN_MAX));
         let sending = members.iter().filter(|member| chosen.contains(&member.node));
         let sending = sending.map(|member| self.send(member, witnesses.contains(&member.node)));
@@ -167,7 +170,9 @@ impl Heartbeats {
                 replies.push(serde_json::from_slice(&body).ok());
             }
         }
-        replies.iter().flatten().for_each(|reply| self.peers.merge_departures(&reply.departed));
+        for reply in replies.iter().flatten() {
+            self.peers.merge_departures(&reply.departed);
+        }
         replies.iter().flatten().any(|reply| reply.is_clone)
     }
 
@@ -223,11 +228,14 @@ impl Heartbeats {
             return None;
         }
         statuses.note_heard(&node);
-        let reply: HeartbeatReply = serde_json::from_slice(&answer.ok()??.1).ok()?;
+        let Ok(Some((_, body))) = answer else { return None };
+        let reply: HeartbeatReply = serde_json::from_slice(&body).ok()?;
         self.peers.heard(&node);
         self.echoes.insert(member.instance, reply.sequence);
         statuses.note(member, reply.status);
-        reply.now_ms.inspect(|now_ms| self.peers.note_clock(node, UnixTime::from_ms(*now_ms)));
+        if let Some(now_ms) = reply.now_ms {
+            self.peers.note_clock(node, UnixTime::from_ms(now_ms));
+        }
         if member.shares_accounts {
             self.accounts.note_comparison(node, reply.rows_differ);
         }

@@ -48,6 +48,17 @@ struct Known {
     was_asked: bool,
 }
 
+/// The part of a [`Member`] that describes its worker.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+struct MemberSummary {
+    node: NodeId,
+    name: String,
+    is_cache: bool,
+    is_reachable: bool,
+    is_connected: bool,
+    shares_accounts: bool,
+}
+
 /// The offers of the other members.
 pub(crate) struct JobOffers {
     peers: Arc<Peers>,
@@ -78,7 +89,8 @@ impl JobOffers {
             let current = self.announcement();
             // A node that has never offered a job only answers.
             if current != announced && (version > 0 || !current.offers.is_empty()) {
-                (announced, version) = (current, version + 1);
+                announced = current;
+                version += 1;
             }
             let mut members = self.peers.discovery.members();
             {
@@ -92,7 +104,7 @@ impl JobOffers {
                 });
             }
             let exchanges: Vec<_> =
-                members.iter().map(|one| self.exchange(one, &announced, version)).collect();
+                members.iter().map(|member| self.exchange(member, &announced, version)).collect();
             futures_util::stream::iter(exchanges).buffer_unordered(EXCHANGED_AT_ONCE).count().await;
             let clock = &self.peers.runtime.clock;
             clock.sleep(CHECK_EVERY / 5).await;
@@ -108,9 +120,9 @@ impl JobOffers {
             Ok(None)
         };
         match &answer {
-            Ok(Some((_, body))) => self.note(member.node, body),
+            Ok(Some((_, body))) => self.note_offers(member.node, body),
             // An earlier release, or one of the two does not trust the other.
-            Ok(None) => self.note(member.node, b"{}"),
+            Ok(None) => self.note_offers(member.node, b"{}"),
             Err(error) => {
                 tracing::debug!(node = ?member.node, %error, "exchanging offers of jobs failed; retrying")
             }
@@ -121,13 +133,16 @@ impl JobOffers {
         known.exchanged = answer.is_ok().then_some((member.session_ms, member.instance, version));
     }
 
-    fn note(&self, node: NodeId, body: &[u8]) {
-        let body = Some(body).filter(|body| body.len() <= OFFERS_BYTES_MAX);
-        let Announcement { offers } =
-            body.and_then(|body| serde_json::from_slice(body).ok()).unwrap_or_default();
+    fn note_offers(&self, node: NodeId, body: &[u8]) {
+        let Announcement { offers } = if body.len() <= OFFERS_BYTES_MAX {
+            serde_json::from_slice(body).unwrap_or_default()
+        } else {
+            Announcement::default()
+        };
         let mut known = self.known.lock();
         let known = known.entry(node).or_default();
-        (known.offers, known.was_asked) = (Some(Arc::new(offers)), true);
+        known.offers = Some(Arc::new(offers));
+        known.was_asked = true;
     }
 
     /// Handles `POST` of `/peer/v1/jobs`, `job` and `query`. `readable` is the repository of a `job`.
@@ -147,7 +162,7 @@ impl JobOffers {
             return Response::unknown();
         }
         if request.path == "jobs" {
-            self.note(member.node, &request.body);
+            self.note_offers(member.node, &request.body);
             return Response::json(&self.announcement());
         }
         let (Some(kind), Ok(body)) = (request.get("kind"), serde_json::from_slice(&request.body)) else {
@@ -174,14 +189,15 @@ impl JobOffers {
         let rank = |is_cache| if is_cache { Rank::Cache } else { Rank::Storage };
         let shares_state = self.peers.sharing.shares_accounts;
         let silent = self.peers.statuses.silent();
-        let members = self.peers.discovery.select(|one| {
-            Some((
-                (one.node, one.name.clone()),
-                one.is_cache,
-                one.is_reachable(),
-                one.connected,
-                one.shares_accounts,
-            ))
+        let members = self.peers.discovery.select(|member| {
+            Some(MemberSummary {
+                node: member.node,
+                name: member.name.clone(),
+                is_cache: member.is_cache,
+                is_reachable: member.is_reachable(),
+                is_connected: member.connected,
+                shares_accounts: member.shares_accounts,
+            })
         });
         let now = self.peers.runtime.clock.monotonic();
         let has_met_all = self.peers.joined_at.is_none_or(|at| at + MET_WITHIN <= now);
@@ -189,20 +205,22 @@ impl JobOffers {
         let has_offers = !self.peers.registry.jobs().offers().is_empty();
         let known = self.known.lock();
         let mut others = Vec::with_capacity(members.len());
-        for ((node, name), is_cache, is_reachable, is_connected, shares_accounts) in members {
+        for MemberSummary { node, name, is_cache, is_reachable, is_connected, shares_accounts } in members {
             let known = known.get(&node);
             let is_silent = silent.contains(&node);
-            is_settled &=
-                !has_offers || !is_connected || is_silent || known.is_some_and(|known| known.was_asked);
+            let was_asked = known.is_some_and(|known| known.was_asked);
+            if has_offers && is_connected && !is_silent && !was_asked {
+                is_settled = false;
+            }
             // A member with offers announces them when it connects.
-            let none = || (is_reachable && has_met_all).then(Arc::default);
+            let no_offers = || (is_reachable && has_met_all).then(Arc::default);
             others.push(Worker {
                 id: node.to_string(),
                 name: label(&name, &node.to_string()),
                 rank: rank(is_cache),
                 is_reachable: is_reachable && !is_silent,
                 shares_state: shares_state && shares_accounts,
-                offers: known.and_then(|known| known.offers.clone()).or_else(none),
+                offers: known.and_then(|known| known.offers.clone()).or_else(no_offers),
             });
         }
         let id = self.peers.discovery.id().to_string();

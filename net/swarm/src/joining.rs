@@ -58,8 +58,8 @@ impl Joining {
         let before = self.join.record().clone();
         let secret = fingerprint(token);
         let is_member = registry.stored().view()?.member()?.is_some();
-        let is_same = self.has_changes_of(token, &before.secret, is_member).await?;
-        if is_member && is_same {
+        let is_same_swarm = self.has_changes_of(token, &before.secret, is_member).await?;
+        if is_member && is_same_swarm {
             self.join.record().secret.clone_from(&secret);
             if before.secret != secret {
                 // Ignore a failure: a node with a full disk must start, and the list of replaced secrets also
@@ -68,7 +68,7 @@ impl Joining {
             }
         } else {
             // An earlier attempt may have prepared the ledger for this swarm, and reached nobody.
-            let is_return = is_same && (before.is_return || before.uncompared == Uncompared::Nothing);
+            let is_return = is_same_swarm && (before.is_return || before.uncompared == Uncompared::Nothing);
             if is_member {
                 self.note_former_members(remembered);
             }

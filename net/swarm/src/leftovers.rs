@@ -124,7 +124,8 @@ impl Leftovers {
             let members = self.peers.connected();
             let has_changed = !sessions.changed(members.iter()).is_empty();
             let age = searched_at.map_or(Duration::MAX, |at| clock.monotonic().saturating_sub(at));
-            if members.is_empty() || !(has_changed || age >= SEARCHED_EVERY_MAX) {
+            let is_due = has_changed || age >= SEARCHED_EVERY_MAX;
+            if members.is_empty() || !is_due {
                 continue;
             }
             if age >= SEARCHED_EVERY_MIN {
@@ -176,7 +177,9 @@ impl Leftovers {
         for root in &proven {
             // Manifests beyond the limit of a walk are left to garbage collection.
             let _ = view.walk_image(repository, root, ImageParts::Entries, |digest, facts| {
-                images.extend(facts.map(|_| digest));
+                if facts.is_some() {
+                    images.insert(digest);
+                }
                 Ok::<_, LedgerError>(())
             })?;
         }

@@ -66,16 +66,18 @@ impl Merges {
         let (sharer, shared) = match store.read(Table::clone).await {
             Some(table) => (Some(own_id), table),
             None => {
-                offers.insert(0, (own_id, described(store.own_state()?)));
+                offers.insert(0, (own_id, part_for_plan(store.own_state()?)));
                 shared_table(&exchange, &sharers).await?
             }
         };
+
+        // Merge into a copy of the table, which reveals the conflicts and additions of each node.
         let mut plan = MergePlan { left_out, ..MergePlan::default() };
         let mut merged = shared.clone();
-        for (node, own) in &offers {
+        for (node, state) in &offers {
             let name =
                 if *node == own_id { "this node".to_owned() } else { label(&exchange.peers.member(node)) };
-            let findings = merged.adopt(own, store.now(store.new_writer()));
+            let findings = merged.adopt(state, store.now(store.new_writer()));
             let findings = findings.map_err(|error| MergeError::Unreadable(name.clone(), error))?;
             let conflicts = findings.conflicts;
             let additions = findings.additions;
@@ -88,6 +90,8 @@ impl Merges {
             });
         }
         plan.id = checksum(&plan.members);
+
+        // Without a confirmation, only show the plan.
         match confirmed {
             None if offers.is_empty() => return Ok(plan),
             None => {
@@ -101,9 +105,11 @@ impl Merges {
             Some(id) if id != plan.id => return Err(MergeError::Outdated.into()),
             Some(_) => drop(exchange),
         }
+
+        // Carry out the plan. If this node takes part, it is the first of the `offers`.
         let mut shared = Some(shared);
-        for ((node, own), member) in offers.iter().zip(&mut plan.members) {
-            let expected = checksum(&own.rows);
+        for ((node, state), member) in offers.iter().zip(&mut plan.members) {
+            let expected = checksum(&state.rows);
             if let Some(table) = shared.take()
                 && *node == own_id
             {
@@ -123,7 +129,7 @@ impl Merges {
     async fn begin_sharing(&self, table: Table, expected: String) -> Result<(), SwarmError> {
         let _changing = self.connection.changing.lock().await;
         let swarm = fingerprint(&self.connection.running().ok_or(SwarmError::Alone)?.token);
-        let is_expected = move |own: &OwnState| checksum(&described(own.clone()).rows) == expected;
+        let is_expected = move |own: &OwnState| checksum(&part_for_plan(own.clone()).rows) == expected;
         self.connection.accounts.freshness.doubt();
         self.connection.accounts.store.begin(table, swarm, is_expected).await?;
         self.connection.accounts.set_unconfirmed(false);
@@ -136,7 +142,8 @@ impl Merges {
     pub(crate) async fn resolve_conflicts(&self, names: Vec<String>) -> Result<(), SwarmError> {
         self.connection.running().ok_or(SwarmError::Alone)?;
         let conflicts = self.connection.accounts.store.conflicts();
-        if let Some(name) = names.iter().find(|name| conflicts.iter().all(|one| one.name != **name)) {
+        if let Some(name) = names.iter().find(|name| conflicts.iter().all(|conflict| conflict.name != **name))
+        {
             return Err(MergeError::NoConflict(name.clone()).into());
         }
         let resolve =
@@ -175,7 +182,7 @@ impl Merges {
         Ok(if store.is_sharing() {
             Standpoint::Shares
         } else if self.connection.settings.private == Private::Members || has_nothing_private {
-            Standpoint::Offers(described(store.own_state()?))
+            Standpoint::Offers(part_for_plan(store.own_state()?))
         } else {
             Standpoint::Refuses
         })
@@ -189,7 +196,7 @@ impl Merges {
         };
         Ok(Box::pin(self.outlook(exchange, question))
             .await
-            .map_or_else(Response::unknown, |one| Response::json(&one)))
+            .map_or_else(Response::unknown, |outlook| Response::json(&outlook)))
     }
 
     async fn merge_for(
@@ -266,7 +273,7 @@ async fn shared_table(
 }
 
 /// The part of a node's state that a plan depends on. Token keys are reduced to their names.
-fn described(mut own: OwnState) -> OwnState {
+fn part_for_plan(mut own: OwnState) -> OwnState {
     own.rows.retain(|key, text| {
         if key.starts_with(TOKEN_KEY_ROWS) {
             text.clear();

@@ -126,7 +126,7 @@ impl NameResolver {
             .await;
         if let Some(names @ [tag @ Reference::Tag(_)]) = names {
             Box::pin(self.await_late_holders(repository, names, "", begun + READ_WITHIN, &mut answers)).await;
-            self.settle_announcement(repository, tag, &answers.found);
+            self.update_announcement(repository, tag, &answers.found);
         }
         if names.is_none() {
             // The lookup waits for all late members only if there is no replication, so only then do they count as
@@ -196,7 +196,10 @@ impl NameResolver {
             match Box::pin(self.long_lists.read(subject.repository, members, subject.merged.is_none())).await
             {
                 Arrival::Complete => return lookup,
-                Arrival::Earlier if may_repeat => (may_repeat, subject.merged) = (false, Some(&*self.merged)),
+                Arrival::Earlier if may_repeat => {
+                    may_repeat = false;
+                    subject.merged = Some(&*self.merged);
+                }
                 _ => return lookup.partial(),
             }
         }
@@ -245,6 +248,8 @@ impl NameResolver {
         if purpose == Purpose::Change && found.is_hot {
             self.locator.note_leases(repository, begun);
         }
+
+        // Merge the changes. `Ok(true)` means that all of them were merged.
         let mut unmerged = None;
         match (self.peers.merge(repository, outcome.changes).await, names) {
             (Ok(true), None) => {
@@ -262,6 +267,8 @@ impl NameResolver {
                 unmerged = newest.map(|newest| (error, newest.time_ms));
             }
         }
+
+        // Decide how far the answers can be relied on.
         let coverage = Coverage {
             answered: if outcome.is_cut_short { 0 } else { found.answered.len() },
             silent: &found.silent | &self.peers.statuses.silent(),
@@ -307,7 +314,7 @@ impl NameResolver {
     /// Asks for the changes that this node may have missed, until it leaves the swarm.
     pub(crate) async fn keep_names_current(self: Arc<Self>) {
         let clock = &self.peers.runtime.clock;
-        let mut asked = BTreeSet::new();
+        let mut connected_before = BTreeSet::new();
         let mut refreshed_at = clock.monotonic();
         loop {
             self.peers.tags.observe_rules().await;
@@ -317,15 +324,14 @@ impl NameResolver {
             // If most connected members are new, this node was away. Otherwise, members report their changes
             // themselves. Nodes that only pulled an image learn here that it was deleted.
             let now = clock.monotonic();
-            if connected.difference(&asked).count() * 2 > connected.len()
-                || now > refreshed_at + REFRESH_EVERY
-            {
+            let are_most_new = connected.difference(&connected_before).count() * 2 > connected.len();
+            if are_most_new || now > refreshed_at + REFRESH_EVERY {
                 for repository in self.peers.sharing.shared_here().unwrap_or_default() {
                     self.look_up_since(LookupRequest::new(&repository, None, Purpose::Read)).await;
                 }
                 refreshed_at = now;
             }
-            asked = connected;
+            connected_before = connected;
             self.ask_about_deletions().await;
             let dangling = self.peers.dangling.take();
             clock.sleep(DONE_WITHIN).await;
@@ -350,12 +356,14 @@ impl NameResolver {
         let mut is_certain = self.refresh_completely(repository).await
             && self.read_names(repository, Some(&names)).await.found.silent.is_empty();
         for author in authors.iter().filter_map(|node| self.peers.discovery.member(node)) {
+            if !is_certain {
+                continue;
+            }
             let query = ChangesQuery { names: Some(&names), ..ChangesQuery::default() };
-            is_certain = is_certain
-                && match self.peers.changes_of(&author, repository, query, LOOKUP_ANSWER_MAX).await {
-                    Ok(answer) => self.peers.merge(repository, answer.changes).await?,
-                    Err(_) => false,
-                };
+            is_certain = match self.peers.changes_of(&author, repository, query, LOOKUP_ANSWER_MAX).await {
+                Ok(answer) => self.peers.merge(repository, answer.changes).await?,
+                Err(_) => false,
+            };
         }
         if is_certain {
             return self.peers.delete_dangling(repository, &manifest, &tags).await;

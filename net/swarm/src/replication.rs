@@ -181,11 +181,11 @@ impl Replication {
                 self.state.tracker.lock().schedule_affected(&moved, now + CHECK_EVERY);
             }
             // List all repositories now and then: a repository can become shared without a change of its content.
-            let lists = now > listed_at + RETRY_MAX;
-            if lists {
+            let lists_all = now > listed_at + RETRY_MAX;
+            if lists_all {
                 listed_at = now;
             }
-            if let Err(error) = self.track_changes(lists) {
+            if let Err(error) = self.track_changes(lists_all) {
                 tracing::warn!(%error, "reading the changed repositories from the ledger failed; their replication is delayed");
             }
             let next_due = || self.state.tracker.lock().next_due(now);
@@ -211,7 +211,8 @@ impl Replication {
             replaced.retain(|node, _| self.peers.discovery.member(node).is_some());
             replaced.extend(absent.values().map(|member| (member.node, member.session_ms)));
         }
-        let moved = Vec::from_iter(absent.values().chain([newcomer]).map(|one| (one.node, one.position)));
+        let moved =
+            Vec::from_iter(absent.values().chain([newcomer]).map(|member| (member.node, member.position)));
         self.state.tracker.lock().begin_refill(
             newcomer.node,
             &moved,
@@ -224,8 +225,9 @@ impl Replication {
     /// read, with its last error.
     pub(crate) fn refilling(&self, newcomer: Option<&Member>) -> (usize, Option<String>) {
         let tracker = self.state.tracker.lock();
-        let pending =
-            || tracker.repositories.iter().filter(|(_, one)| one.refill.is_some() && !one.is_exempt);
+        let pending = || {
+            tracker.repositories.iter().filter(|(_, tracked)| tracked.refill.is_some() && !tracked.is_exempt)
+        };
         let example = pending().find(|(name, _)| self.peers.sharing.may_read(newcomer, name));
         let example = example.map(|(name, tracked)| match tracked.problem() {
             Some(problem) => format!("{name} ({problem})"),
@@ -261,9 +263,9 @@ impl Replication {
             && !self.peers.registry.is_mirrored(repository)
     }
 
-    /// Reads from the ledger which repositories have changed, by whatever operation. With `lists`, also looks for
+    /// Reads from the ledger which repositories have changed, by whatever operation. With `lists_all`, also looks for
     /// repositories that are not tracked.
-    fn track_changes(&self, lists: bool) -> Result<(), Error> {
+    fn track_changes(&self, lists_all: bool) -> Result<(), Error> {
         let mut tracker = self.state.tracker.lock();
         let restored = self.peers.tags.take_restored();
         let view = self.peers.registry.stored().view()?;
@@ -274,6 +276,8 @@ impl Replication {
         for repository in self.peers.stamps.take_restamped().iter().filter(|name| self.needs_replicas(name)) {
             tracker.note_restamp(repository, view.index());
         }
+
+        // Follow the events of the ledger. If some are gone, all repositories are listed below.
         while let Some(mut follower) = tracker.events.filter(|follower| !follower.is_at_end(&view)) {
             let Ok(events) = follower.next_events(&view)? else {
                 tracker.events = None;
@@ -289,7 +293,7 @@ impl Replication {
             }
             tracker.events = Some(follower);
         }
-        if lists || tracker.events.is_none() {
+        if lists_all || tracker.events.is_none() {
             for repository in
                 self.peers.sharing.shared_here()?.iter().filter(|name| self.needs_replicas(name))
             {
@@ -297,6 +301,8 @@ impl Replication {
                     tracker.note_change(repository, view.index(), at);
                 }
             }
+
+            // Also track the repositories of which only deletions are left.
             let mut changed = view.next_changed_repository(None)?;
             while let Some(repository) = changed {
                 if (tracker.events.is_none() || !tracker.repositories.contains_key(&repository))
@@ -316,14 +322,14 @@ impl Replication {
     /// Whether this node has lately met the members closest to a repository.
     fn is_placed(&self, repository: &RepositoryName) -> bool {
         let located_at =
-            self.state.tracker.lock().repositories.get(repository).and_then(|one| one.located_at);
+            self.state.tracker.lock().repositories.get(repository).and_then(|tracked| tracked.located_at);
         let at = located_at.max(self.locator.registered_at(repository));
         at.is_some_and(|at| self.peers.runtime.clock.monotonic() < at + CONFIRMED_EVERY)
     }
 
     /// Whether this node is a pure cache with no changes of its own in a repository, and so has nothing to hand over.
     /// If so, marks the repository as exempt.
-    fn exempt(&self, repository: &RepositoryName) -> bool {
+    fn mark_if_exempt(&self, repository: &RepositoryName) -> bool {
         let Some(view) = self.peers.registry.stored().view().ok() else {
             return false;
         };
@@ -337,7 +343,9 @@ impl Replication {
         let tracked = tracker.repositories.entry(repository.clone()).or_default();
         // If the repository has changed since this view, leave it unmarked: the change schedules it again.
         if tracked.changed <= view.index() {
-            (tracked.is_exempt, tracked.is_settled, tracked.is_handed_over) = (true, true, true);
+            tracked.is_exempt = true;
+            tracked.is_settled = true;
+            tracked.is_handed_over = true;
         }
         true
     }
@@ -345,12 +353,11 @@ impl Replication {
     /// Looks for the members closest to a repository, and then checks it again.
     fn locate(self: &Arc<Self>, repository: &RepositoryName) {
         let mut tracker = self.state.tracker.lock();
-        if std::mem::replace(
-            &mut tracker.repositories.entry(repository.clone()).or_default().is_locating,
-            true,
-        ) {
+        let tracked = tracker.repositories.entry(repository.clone()).or_default();
+        if tracked.is_locating {
             return;
         }
+        tracked.is_locating = true;
         tracker.active += 1;
         let replication = self.clone();
         let repository = repository.clone();
@@ -360,8 +367,8 @@ impl Replication {
                 let mut tracker = replication.state.tracker.lock();
                 tracker.active -= 1;
                 let tracked = tracker.schedule(&repository, Duration::ZERO);
-                (tracked.is_locating, tracked.located_at) =
-                    (false, Some(replication.peers.runtime.clock.monotonic()));
+                tracked.is_locating = false;
+                tracked.located_at = Some(replication.peers.runtime.clock.monotonic());
             }
             replication.state.progress.send_replace(());
         });
@@ -373,14 +380,18 @@ impl Replication {
             self.state.tracker.lock().repositories.remove(repository);
             return;
         }
-        if self.exempt(repository) {
+        if self.mark_if_exempt(repository) {
             return;
         }
         self.spread_if_large(repository);
         let begins_spreading = self.state.is_spread(repository) && {
             let mut tracker = self.state.tracker.lock();
             let own_parts = &mut tracker.repositories.entry(repository.clone()).or_default().own_parts;
-            own_parts.is_none() && own_parts.replace(Parts::NONE).is_none()
+            let is_new = own_parts.is_none();
+            if is_new {
+                *own_parts = Some(Parts::NONE);
+            }
+            is_new
         };
         if begins_spreading || !self.is_placed(repository) {
             return self.locate(repository);
@@ -393,40 +404,43 @@ impl Replication {
             return;
         };
         let tracked = tracker.repositories.entry(repository.clone()).or_default();
-        let before = (tracked.is_holder, tracked.is_handed_over, tracked.has_parts());
+        let role_before = (tracked.is_holder, tracked.is_handed_over, tracked.has_parts());
         let wanted = tracked.choose_holders(
             position(repository),
             &placement,
             members,
             self.peers.sharing.settings.copies,
         );
-        if before != (tracked.is_holder, tracked.is_handed_over, tracked.has_parts()) {
+        if role_before != (tracked.is_holder, tracked.is_handed_over, tracked.has_parts()) {
             self.locator.note_change(repository);
         }
         // Forget the confirmations of members that get no offers any more: they may remove their replicas as surplus.
         tracked.replicas.retain(|node, replica| replica.is_active || wanted.contains_key(node));
+
+        // Collect the offers that are due, and the time at which the next one is.
         let mut offers = Vec::new();
-        let mut next = now + CONFIRMED_EVERY;
+        let mut next_check = now + CONFIRMED_EVERY;
         for (member, parts) in wanted.iter().filter_map(|(node, parts)| Some((members.get(node)?, *parts))) {
             let replica = tracked.replicas.entry(member.node).or_default();
-            if (member.idle || member.connected && member.protocol > 0) && !replica.is_active {
+            let is_introduced = member.connected && member.protocol > 0;
+            let takes_requests = member.idle || is_introduced;
+            if takes_requests && !replica.is_active {
                 let confirmation = replica
                     .confirmation_of(parts)
                     .filter(|confirmation| confirmation.covers(member, tracked.changed));
                 let due = confirmation.map_or(Duration::ZERO, Confirmation::due).max(replica.retry_at);
                 if due <= now {
                     replica.is_active = true;
-                    offers.push((
-                        member.clone(),
-                        tracked.own_parts.map(|_| parts),
-                        replica.confirmation.clone().filter(|earlier| earlier.index >= tracked.restamped),
-                    ));
+                    let offered_parts = tracked.own_parts.is_some().then_some(parts);
+                    let earlier =
+                        replica.confirmation.clone().filter(|earlier| earlier.index >= tracked.restamped);
+                    offers.push((member.clone(), offered_parts, earlier));
                 } else {
-                    next = next.min(due);
+                    next_check = next_check.min(due);
                 }
             }
         }
-        tracker.schedule(repository, next);
+        tracker.schedule(repository, next_check);
         tracker.active += offers.len();
         drop(tracker);
         for (member, parts, earlier) in offers {

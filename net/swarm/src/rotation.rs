@@ -50,11 +50,11 @@ pub(crate) fn trusted_members(
     until_ms: u64,
     vouched: &[String],
 ) -> Vec<Member> {
-    generation.excluded.keys().filter_map(|id| id.parse().ok()).for_each(|node| {
+    for node in generation.excluded.keys().filter_map(|id| id.parse::<NodeId>().ok()) {
         if peers.discovery.member(&node).is_some() || !peers.departures.has_left(&node) {
             peers.note_departure(node);
         }
-    });
+    }
     // A time in the future is from before the clock was set back.
     let doubtful = until_ms.saturating_add(1)..=peers.runtime.clock.unix_ms();
     let mut known = peers.discovery.members();
@@ -95,9 +95,9 @@ pub(crate) async fn spread_rotation(
     let telling = known
         .iter()
         .map(|member| peers.client.ask(&member.node, post("/peer/v1/rotate", &passed), ROTATED_WITHIN));
-    for (member, told) in known.iter().zip(join_all(telling).await) {
+    for (member, answer) in known.iter().zip(join_all(telling).await) {
         // Later on, many members refuse the old secret because they have the new one.
-        if let (Err(error), true) = (told, is_origin) {
+        if is_origin && let Err(error) = answer {
             tracing::warn!(member = %label(member), %error, "sending the new secret to a member failed; it can fetch it when it reconnects");
         }
     }

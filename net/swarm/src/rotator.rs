@@ -81,8 +81,8 @@ impl Rotator {
         delay: Duration,
     ) -> Result<(), SwarmError> {
         let token: Token = rotation.token.parse()?;
-        let told = rotation.gossip.as_ref().and_then(|gossip| gossip.replaces.clone());
-        let replaced = told.or_else(|| Some(fingerprint(&self.connection.running()?.token)));
+        let named_secret = rotation.gossip.as_ref().and_then(|gossip| gossip.replaces.clone());
+        let replaced = named_secret.or_else(|| Some(fingerprint(&self.connection.running()?.token)));
         let _changing = self.connection.changing.lock().await;
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
         // Ignore this rotation if another came first. This node then loses the members that follow it, and asks them.
@@ -95,9 +95,10 @@ impl Rotator {
         }
         // Sleep under the lock, or the node could fetch the secret meanwhile and never learn who was shut out.
         self.connection.runtime.clock.sleep(delay).await;
-        let replaces_keys = rotation.gossip.as_ref().is_some_and(|gossip| !gossip.replaces_keys);
+        // This node replaces the exposed keys unless the origin of the rotation does.
+        let must_replace_keys = rotation.gossip.as_ref().is_some_and(|gossip| !gossip.replaces_keys);
         self.pass_on(running, sender, token, rotation).await?;
-        if replaces_keys {
+        if must_replace_keys {
             self.connection.accounts.replace_exposed_keys(self.connection.exclusions()).await?;
         }
         Ok(())
@@ -112,7 +113,7 @@ impl Rotator {
         rotation: Rotation,
     ) -> Result<(), SwarmError> {
         let gossip = rotation.gossip.as_ref();
-        let told = gossip.and_then(|gossip| gossip.generation.clone()).unwrap_or_else(|| {
+        let received = gossip.and_then(|gossip| gossip.generation.clone()).unwrap_or_else(|| {
             let issued_ms = self
                 .connection
                 .runtime
@@ -123,7 +124,7 @@ impl Rotator {
             Generation { number: 0, issued_ms, excluded: excluded.collect(), ..Generation::default() }
         });
         let own = running.secrets.generation();
-        let mut generation = own.successor(&own.vetted(told, &sender));
+        let mut generation = own.successor(&own.vetted(received, &sender));
         let named = gossip.iter().flat_map(|gossip| &gossip.without);
         generation.witnessed.extend(named.filter(|id| generation.excluded.contains_key(*id)).cloned());
         let members = spread_rotation(&running.peers, rotation, &generation).await;
@@ -183,16 +184,16 @@ impl Rotator {
     }
 
     pub(crate) async fn act_on(&self, news: News) {
-        let mut done = Box::pin(self.take_step(news)).await;
+        let mut result = Box::pin(self.take_step(news)).await;
         let is_excluded =
             |running: Arc<Running>| running.secrets.generation().excludes(&running.peers.discovery.id());
-        if done.is_ok() && self.connection.running().is_some_and(is_excluded) {
-            done = self
+        if result.is_ok() && self.connection.running().is_some_and(is_excluded) {
+            result = self
                 .connection
                 .replace_key("this machine was excluded, and has been given the new token")
                 .await;
         }
-        if let Err(error) = done {
+        if let Err(error) = result {
             tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
             self.connection.runtime.clock.sleep(RETRY_AFTER).await;
         }
@@ -211,16 +212,25 @@ impl Rotator {
         let (Step::Learn(generation) | Step::Follow(generation) | Step::Renew(generation)) = &news.step;
         // A new member has never met those that were excluded before.
         let has_met = |id: &str| id.parse().is_ok_and(|node| peers.discovery.member(&node).is_some());
+
+        // Find the exclusions that this node has missed, each with its time by the other clock and by this one.
         let mut late: BTreeMap<String, LateExclusion> = self.connection.state.load(LATE_FILE).await;
         let is_known_secret = matches!(news.step, Step::Learn(_));
         let missed = generation.beyond(&own).filter(|(id, _)| !is_known_secret || has_met(id));
         let missed: Vec<_> =
             missed.map(|(id, at_ms)| (id, *at_ms, at_ms.saturating_add_signed(news.ahead_ms))).collect();
-        let times = late.values().map(|one| one.here_ms).chain(missed.iter().map(|(_, _, here_ms)| *here_ms));
+
+        // Trust only the members that this node met before the earliest exclusion or rotation.
+        let times = late
+            .values()
+            .map(|exclusion| exclusion.here_ms)
+            .chain(missed.iter().map(|(_, _, here_ms)| *here_ms));
         let until_ms = times.chain(news.replaced_ms).fold(now_ms, u64::min);
         let members = trusted_members(peers, generation, until_ms, &[news.from.to_string()]);
         let members = members.iter().map(|member| member.node).chain([peers.discovery.id(), news.from]);
         let members: Vec<_> = members.map(|node| node.to_string()).collect();
+
+        // Save the missed exclusions, so that changes from the excluded machines are taken back.
         let connected_for =
             peers.joined_at.map(|at| self.connection.runtime.clock.monotonic().saturating_sub(at));
         let safe_since_ms = if is_known_secret {
@@ -235,6 +245,7 @@ impl Rotator {
         if !late.is_empty() {
             self.connection.state.save(LATE_FILE, &late).await?;
         }
+
         match news.step {
             Step::Learn(generation) => {
                 self.connection.joining.take_back_from_excluded(&peers.registry).await?;

@@ -69,7 +69,7 @@ pub(crate) struct Census {
 impl Census {
     /// The repositories with fewer replicas than the swarm can have.
     pub(crate) fn missing(&self) -> impl Iterator<Item = &UnderReplicated> {
-        self.short.iter().filter(|one| one.replicas.answering < self.wanted)
+        self.short.iter().filter(|entry| entry.replicas.answering < self.wanted)
     }
 
     pub(crate) fn is_copied(&self) -> bool {
@@ -78,7 +78,9 @@ impl Census {
 
     /// The repositories that would lose more than one of their wanted replicas with this node, or the last one.
     pub(crate) fn relying_on_this_node(&self) -> impl Iterator<Item = &UnderReplicated> {
-        self.short.iter().filter(|one| one.replicas.others_answering < self.wanted.saturating_sub(1).max(1))
+        self.short
+            .iter()
+            .filter(|entry| entry.replicas.others_answering < self.wanted.saturating_sub(1).max(1))
     }
 }
 
@@ -88,25 +90,29 @@ impl Safety {
     pub(crate) async fn measure(&self) -> Result<Census, Error> {
         let own = usize::from(!self.peers.is_cache());
         let wanted = self.wanted();
-        let is_sharer =
-            |one: &Member| self.peers.sharing.shares_accounts && one.shares_accounts && !one.is_cache;
+        let is_sharer = |member: &Member| {
+            self.peers.sharing.shares_accounts && member.shares_accounts && !member.is_cache
+        };
         let mut called = self.partners();
-        let sharers =
-            self.peers.connected().into_iter().filter(|one| is_sharer(one) && self.peers.answers(one));
-        called.extend(sharers.take(wanted).map(|one| one.node));
+        let sharers = self
+            .peers
+            .connected()
+            .into_iter()
+            .filter(|member| is_sharer(member) && self.peers.answers(member));
+        called.extend(sharers.take(wanted).map(|member| member.node));
         let answers = self.heartbeats.call(called).await;
         let with_accounts =
             answers.iter().filter(|(node, has_same)| **has_same && is_sharer(&self.peers.member(node)));
-        let known_sharers = self.peers.discovery.select(|one| is_sharer(one).then_some(())).len();
+        let known_sharers = self.peers.discovery.select(|member| is_sharer(member).then_some(())).len();
         let census = Census {
             wanted,
             lacks_accounts: with_accounts.count() < known_sharers.min(wanted.saturating_sub(own).max(1)),
             short: self.replication.under_replicated(Some(&answers.into_keys().collect()))?,
         };
-        let now = BTreeSet::from_iter(census.missing().map(|one| &one.repository));
+        let short_now = BTreeSet::from_iter(census.missing().map(|entry| &entry.repository));
         let mut missing = self.missing.lock();
-        missing.at_last_count.retain(|name| now.contains(name));
-        missing.lasting.retain(|name| now.contains(name));
+        missing.at_last_count.retain(|name| short_now.contains(name));
+        missing.lasting.retain(|name| short_now.contains(name));
         self.metric.set(missing.lasting.len() as i64);
         Ok(census)
     }
@@ -148,16 +154,16 @@ impl Safety {
             // The ledger reports its own failure.
             let Ok(short) = self.replication.under_replicated(None) else { continue };
             let census = Census { wanted: self.wanted(), short, lacks_accounts: false };
-            let now = BTreeSet::from_iter(census.missing().map(|one| one.repository.clone()));
+            let short_now = BTreeSet::from_iter(census.missing().map(|entry| entry.repository.clone()));
             let mut missing = self.missing.lock();
-            *missing = Missing { lasting: &now & &missing.at_last_count, at_last_count: now };
+            *missing = Missing { lasting: &short_now & &missing.at_last_count, at_last_count: short_now };
             self.metric.set(missing.lasting.len() as i64);
         }
     }
 
     /// Forgets the members whose machines answer under a new id, as after the loss of their disks.
     async fn forget_replaced(&self) {
-        let lost = self.peers.discovery.select(|one| (!one.is_reachable()).then(|| one.clone()));
+        let lost = self.peers.discovery.select(|member| (!member.is_reachable()).then(|| member.clone()));
         for old in lost.iter().filter(|old| !old.name.is_empty()) {
             let is_successor = |new: &Member| {
                 new.connected
@@ -166,9 +172,9 @@ impl Safety {
                     && new.met_ms > old.met_ms
                     && new.met_ms + LOSS_NOTICED_WITHIN_MS >= old.seen_ms
             };
-            if !self.peers.discovery.select(|new| is_successor(new).then_some(())).is_empty()
-                && self.peers.registry.retention().note_lost_uses().await.is_ok()
-            {
+            let has_successor =
+                !self.peers.discovery.select(|new| is_successor(new).then_some(())).is_empty();
+            if has_successor && self.peers.registry.retention().note_lost_uses().await.is_ok() {
                 tracing::info!(member = %label(old), "a new member has the name and address of a lost one, which is forgotten");
                 self.peers.note_departure(old.node);
             }
@@ -181,20 +187,20 @@ impl Safety {
         let until = clock.monotonic() + HANDED_OVER_WITHIN;
         let mut log_at = clock.monotonic() + LOGGED_EVERY / 5;
         loop {
-            let mut left = self.replication.under_replicated(None)?;
-            left.retain(|one| one.replicas.others == 0);
+            let mut unconfirmed = self.replication.under_replicated(None)?;
+            unconfirmed.retain(|entry| entry.replicas.others == 0);
             let now = clock.monotonic();
             let is_interrupted = || self.peers.connected().iter().any(|member| self.may_return(member));
-            let is_worth_waiting =
-                left.iter().any(|one| one.is_copying) || !left.is_empty() && is_interrupted();
+            let is_copying = unconfirmed.iter().any(|entry| entry.is_copying);
+            let is_worth_waiting = is_copying || (!unconfirmed.is_empty() && is_interrupted());
             if now > until || !is_worth_waiting {
-                return Ok(left.into_iter().map(|one| one.repository).collect());
+                return Ok(unconfirmed.into_iter().map(|entry| entry.repository).collect());
             }
-            self.replication.hurry(left.iter().map(|one| &one.repository));
+            self.replication.hurry(unconfirmed.iter().map(|entry| &entry.repository));
             if now > log_at {
                 log_at = now + LOGGED_EVERY;
-                let repositories = left.len();
-                let first = &left[0].repository;
+                let repositories = unconfirmed.len();
+                let first = &unconfirmed[0].repository;
                 let seconds_left = until.saturating_sub(now).as_secs();
                 tracing::info!(repositories, %first, seconds_left, "stopping: other members are copying what only this node has");
             }

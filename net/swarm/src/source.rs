@@ -29,10 +29,10 @@ impl SwarmSource {
         Arc::new(Self { swarm, traits })
     }
 
-    /// As [`Swarm::about`], for blobs. Guests share no repositories, but they share blobs under permits.
-    fn about_blobs(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
+    /// As [`Swarm::running_for`], for blobs. Guests share no repositories, but they share blobs under permits.
+    fn running_for_blobs(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
         self.swarm
-            .about(repository)
+            .running_for(repository)
             .or_else(|| self.swarm.connection.running().filter(|running| running.peers.guest.is_some()))
     }
 }
@@ -45,7 +45,7 @@ impl Source for SwarmSource {
 
     fn is_present(&self) -> bool {
         self.swarm.connection.running().is_some_and(|running| {
-            running.peers.discovery.select(|one| Some(one.is_reachable())).contains(&true)
+            running.peers.discovery.select(|member| Some(member.is_reachable())).contains(&true)
         })
     }
 
@@ -54,7 +54,7 @@ impl Source for SwarmSource {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<Option<Manifest>, SourceError> {
-        let Some(running) = self.swarm.about(&context.repository) else { return Ok(None) };
+        let Some(running) = self.swarm.running_for(&context.repository) else { return Ok(None) };
         running.downloader.manifest(&context.repository, reference).await
     }
 
@@ -63,7 +63,7 @@ impl Source for SwarmSource {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
-        let Some(running) = self.about_blobs(&context.repository) else { return Ok(None) };
+        let Some(running) = self.running_for_blobs(&context.repository) else { return Ok(None) };
         running.downloader.blob(&context.repository, digest).await
     }
 
@@ -75,7 +75,7 @@ impl Source for SwarmSource {
         tried: &[Arc<str>],
         attempts: &Attempts,
     ) -> Result<Option<BlobSender>, SourceError> {
-        let Some(running) = self.about_blobs(&context.repository) else { return Ok(None) };
+        let Some(running) = self.running_for_blobs(&context.repository) else { return Ok(None) };
         running.downloader.sender(&context.repository, digest, rest, tried, attempts).await
     }
 
@@ -84,7 +84,7 @@ impl Source for SwarmSource {
         request: &PartRequest,
         is_right: &(dyn for<'a> Fn(&'a Bytes) -> bool + Sync),
     ) -> Result<Option<Bytes>, SourceError> {
-        let Some(running) = self.swarm.about(&request.repository) else { return Ok(None) };
+        let Some(running) = self.swarm.running_for(&request.repository) else { return Ok(None) };
         running.downloader.layer_part(request, is_right).await
     }
 
@@ -93,13 +93,15 @@ impl Source for SwarmSource {
         request: &DeltaRequest,
         sender: &str,
     ) -> Result<DeltaAnswer<BlobStream>, SourceError> {
-        let Some(running) = self.swarm.about(&request.repository) else { return Ok(DeltaAnswer::Declined) };
+        let Some(running) = self.swarm.running_for(&request.repository) else {
+            return Ok(DeltaAnswer::Declined);
+        };
         running.downloader.delta(request, sender).await
     }
 
     /// The ledger already has the tags of other members. This returns the tags of images that only their engines have.
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
-        let Some(running) = self.swarm.about(&context.repository) else { return Ok(None) };
+        let Some(running) = self.swarm.running_for(&context.repository) else { return Ok(None) };
         let mut members = running.locator.sources_of_names(&context.repository).await;
         members.retain(|member| running.peers.may_resolve(member, &context.repository));
         let lists = running.peers.engine_tags_of(&members, &context.repository).await;

@@ -122,12 +122,8 @@ impl Swarm {
                 // from starting.
                 let _ = self.connection.state.remove(LEFT_BEHIND_FILE).await;
             }
-            let token = match self
-                .connection
-                .joining
-                .unless_left(self.connection.registry.get().map(|(registry, _)| registry), token)
-                .await?
-            {
+            let registry = self.connection.registry.get().map(|(registry, _)| registry);
+            let token = match self.connection.joining.unless_left(registry, token).await? {
                 // The configuration may still have a secret that was replaced since.
                 Some(token) if self.connection.state.is_replaced(&token).await? => {
                     let current = self.connection.state.token().await?;
@@ -139,15 +135,8 @@ impl Swarm {
                     current
                 }
                 Some(token) => {
-                    if self
-                        .connection
-                        .state
-                        .token()
-                        .await
-                        .ok()
-                        .flatten()
-                        .is_some_and(|stored| stored.secret != token.secret)
-                    {
+                    let stored = self.connection.state.token().await.ok().flatten();
+                    if stored.is_some_and(|stored| stored.secret != token.secret) {
                         self.connection.state.expire_former().await?;
                     }
                     Some(token)
@@ -158,14 +147,8 @@ impl Swarm {
             self.connection.run(token.clone(), JoinKind::Returner).await?;
             // Store the token: if it were started alone, without the configured token, this node would accept logins
             // that the swarm has revoked.
-            let is_stored = self
-                .connection
-                .state
-                .token()
-                .await
-                .ok()
-                .flatten()
-                .is_some_and(|stored| stored.secret == token.secret);
+            let stored = self.connection.state.token().await.ok().flatten();
+            let is_stored = stored.is_some_and(|stored| stored.secret == token.secret);
             if self.connection.accounts.is_shared()
                 && !is_stored
                 && let Err(error) = self.connection.state.keep_token(&token).await
@@ -189,7 +172,7 @@ impl Swarm {
         self.enter(token, JoinKind::Joiner).await
     }
 
-    async fn enter(&self, token: Token, entry: JoinKind) -> Result<(), SwarmError> {
+    async fn enter(&self, token: Token, join_kind: JoinKind) -> Result<(), SwarmError> {
         let _changing = self.connection.changing.lock().await;
         if let Some(running) = self.connection.running() {
             if running.token.secret != token.secret {
@@ -199,7 +182,7 @@ impl Swarm {
             running.peers.discovery.bootstrap(token.addresses).await;
             return Ok(());
         }
-        if let Err(error) = self.connection.run(token.clone(), entry).await {
+        if let Err(error) = self.connection.run(token.clone(), join_kind).await {
             self.connection.accounts.leave().await?;
             return Err(error);
         }

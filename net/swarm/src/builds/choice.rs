@@ -40,7 +40,8 @@ pub(super) fn choose(answers: &BTreeMap<NodeId, BuildAnswer>) -> Option<(NodeId,
             let answer = build.builder.parse::<NodeId>().ok().and_then(|builder| answers.get(&builder));
             answer.is_some_and(|answer| answer.failure.is_none())
         };
-        for build in answer.own.iter().chain(answer.stored.iter().filter(|build| !has_answered(build))) {
+        let of_absent_builder = answer.stored.iter().filter(|build| !has_answered(build));
+        for build in answer.own.iter().chain(of_absent_builder) {
             // Compare by `seen_ms`, not by `built_ms`: a builder may have gone back to an earlier image.
             if by_builder.get(&*build.builder).is_none_or(|(_, other)| other.seen_ms < build.seen_ms) {
                 by_builder.insert(&build.builder, (*node, build));

@@ -37,7 +37,9 @@ impl Records {
 
     pub(super) fn get(&self, repository: &RepositoryName, tag: &Tag) -> Option<KnownBuild> {
         let records = self.records.lock();
-        records.iter().find(|one| one.0 == *repository && one.1 == *tag).map(|one| one.2.clone())
+        let (_, _, record) =
+            records.iter().find(|(name, known_tag, _)| name == repository && known_tag == tag)?;
+        Some(record.clone())
     }
 
     /// Changes the record of a name, and returns it.
@@ -49,20 +51,23 @@ impl Records {
     ) -> KnownBuild {
         let record = {
             let mut records = self.records.lock();
-            let at = records.iter().position(|one| one.0 == *repository && one.1 == *tag);
-            let before = at.map(|at| records[at].2.clone()).unwrap_or_default();
+            let index =
+                records.iter().position(|(name, known_tag, _)| name == repository && known_tag == tag);
+            let before = index.map(|index| records[index].2.clone()).unwrap_or_default();
             let mut record = before.clone();
             change(&mut record);
             if record == before {
                 return record;
             }
-            if let Some(at) = at.or((records.len() >= RECORDS_MAX).then_some(0)) {
-                records.remove(at);
+            if let Some(index) = index {
+                records.remove(index);
+            } else if records.len() >= RECORDS_MAX {
+                records.remove(0);
             }
             records.push((repository.clone(), tag.clone(), record.clone()));
             record
         };
-        let _alone = self.saving.lock().await;
+        let _saving = self.saving.lock().await;
         let records = self.records.lock().clone();
         if let Err(error) = self.state.save(FILE, &records).await {
             tracing::warn!(%repository, %tag, %error, "storing the build of a name failed; after a restart, it is served only while its builder answers");

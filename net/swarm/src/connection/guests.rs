@@ -51,7 +51,9 @@ impl Running {
         let room = dockless_overlay::ASKED_MAX.saturating_sub(self.peers.connected().len());
         contacts.retain(|other| discovery.member(&other.node).is_none_or(|known| !known.is_reachable()));
         contacts.truncate(room);
-        contacts.iter().for_each(|contact| discovery.introduce(contact));
+        for contact in &contacts {
+            discovery.introduce(contact);
+        }
         let discovery = discovery.clone();
         self.peers.spawn("connections to other guests", async move {
             join_all(contacts.iter().map(|contact| discovery.reach(&contact.node))).await;

@@ -39,19 +39,25 @@ impl Running {
     pub(crate) async fn rollout(&self) -> Result<Rollout, Error> {
         let transfers = self.transfers();
         let mut members = self.peers.connected();
-        let partners: BTreeSet<String> =
-            transfers.iter().flat_map(|one| one.received.keys().chain(one.sent.keys())).cloned().collect();
+        let partners: BTreeSet<String> = transfers
+            .iter()
+            .flat_map(|transfer| transfer.received.keys().chain(transfer.sent.keys()))
+            .cloned()
+            .collect();
         members.sort_by_cached_key(|member| !partners.contains(&label(member)));
         let unasked = members.len().saturating_sub(MEMBERS_MAX);
         members.truncate(MEMBERS_MAX);
 
-        let asked = self.reports.layers.lock().clone();
-        let mut answers = join_all(members.iter().map(|member| self.reports.of(member.node, &asked))).await;
-        let all = transfers.iter().chain(answers.iter().flatten().flat_map(|one| &one.transfers));
-        let layers: BTreeSet<&Digest> = all.map(|one| &one.digest).collect();
+        // Ask about the layers of the last page load, and once more if the answers reveal further ones.
+        let previous_layers = self.reports.layers.lock().clone();
+        let mut answers =
+            join_all(members.iter().map(|member| self.reports.of(member.node, &previous_layers))).await;
+        let all_transfers =
+            transfers.iter().chain(answers.iter().flatten().flat_map(|progress| &progress.transfers));
+        let layers: BTreeSet<&Digest> = all_transfers.map(|transfer| &transfer.digest).collect();
         let layers: BTreeSet<Digest> = layers.into_iter().take(LAYERS_MAX).cloned().collect();
         self.reports.layers.lock().clone_from(&layers);
-        if !layers.is_subset(&asked) {
+        if !layers.is_subset(&previous_layers) {
             answers = join_all(members.iter().map(|member| self.reports.of(member.node, &layers))).await;
         }
 
@@ -85,7 +91,7 @@ impl Running {
         request: &Request,
     ) -> Result<Response, Error> {
         let mut progress = NodeProgress { transfers: self.transfers(), ..self.report() };
-        progress.transfers.retain(|one| self.peers.sharing.may_read(member, &one.repository));
+        progress.transfers.retain(|transfer| self.peers.sharing.may_read(member, &transfer.repository));
         progress.transfers.truncate(LAYERS_MAX);
         let layers = request.get("layers").unwrap_or_default().split(',').take(LAYERS_MAX);
         for digest in layers.filter_map(|text| Digest::parse(text).ok()) {

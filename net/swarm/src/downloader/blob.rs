@@ -57,13 +57,13 @@ impl Downloader {
         let Some((sender, size)) = fetched.or(held) else { return Ok(None) };
         let mut pieces = None;
         // After wrong bytes, one member must send all, which shows who is responsible.
-        if size >= EXCHANGED_BYTES_MIN
+        let is_exchangeable = size >= EXCHANGED_BYTES_MIN
             && !self.has_suspects(digest)
-            && digest.algorithm() == Algorithm::Sha256
-            && (ledger::stated(&self.peers.registry, repository, digest)
-                .is_some_and(|(_, stated)| stated == size)
-                || fits_unconfirmed(&self.peers.runtime, size).await)
-        {
+            && digest.algorithm() == Algorithm::Sha256;
+        let is_size_stated = || {
+            ledger::stated(&self.peers.registry, repository, digest).is_some_and(|(_, stated)| stated == size)
+        };
+        if is_exchangeable && (is_size_stated() || fits_unconfirmed(&self.peers.runtime, size).await) {
             match PieceDownload::begin(&self.pieces, repository, digest, size, &sender).await {
                 Ok(begun) => pieces = Some(Arc::new(begun)),
                 // Without a file there are no pieces; the registry passes the blob through.
@@ -102,7 +102,7 @@ impl Downloader {
         if self.has_suspects(digest) {
             return Err(SourceError::Refused("after wrong bytes, one member must send all".to_owned()));
         }
-        let mut without = self.named(tried);
+        let mut without = self.members_with_labels(tried);
         // Treat members that do not respond as lacking the blob, so that the swarm as a source still counts as healthy.
         while let Ok(Some((sender, size))) = self.find_holder(repository, digest, &without, attempts).await {
             if size == rest.end {
@@ -117,7 +117,7 @@ impl Downloader {
     }
 
     /// The members with these labels.
-    fn named(&self, labels: &[Arc<str>]) -> Vec<NodeId> {
+    fn members_with_labels(&self, labels: &[Arc<str>]) -> Vec<NodeId> {
         self.peers.discovery.select(|member| labels.contains(&label(member).into()).then_some(member.node))
     }
 }
@@ -155,12 +155,12 @@ impl Download {
         let downloader = self.downloader.clone();
         let digest = self.digest.clone();
         let attempts = self.attempts.clone();
-        let first = self.sender.node;
+        let first_sender = self.sender.node;
         Box::new(move |is_intact| {
             if !is_intact {
-                let mut senders = downloader.named(&attempts.successors());
-                senders.retain(|node| *node != first);
-                senders.push(first);
+                let mut senders = downloader.members_with_labels(&attempts.successors());
+                senders.retain(|node| *node != first_sender);
+                senders.push(first_sender);
                 tracing::warn!(%digest, members = ?senders, "a blob from other members does not match its digest; they are asked last for it");
                 downloader.suspects.add(&digest, &senders);
             }
@@ -205,7 +205,9 @@ impl Download {
         })?;
         // Discard the pieces only now: if the sender had been gone, the pull might have failed, and its retry would
         // need them.
-        stalled.iter().for_each(|pieces| pieces.discard());
+        if let Some(pieces) = &stalled {
+            pieces.discard();
+        }
         Ok(bytes)
     }
 

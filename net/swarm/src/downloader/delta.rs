@@ -73,7 +73,9 @@ impl DeltaTrees {
         if place == members.len() && place < MEMBERS_MAX {
             members.push(node);
         }
-        Some(members[(place / FAN_OUT).checked_sub(1)?])
+        // The first `FAN_OUT` members have the root as their parent, the next ones the first member, and so on.
+        let parent_place = (place / FAN_OUT).checked_sub(1)?;
+        Some(members[parent_place])
     }
 }
 
@@ -116,7 +118,9 @@ impl Downloader {
         let asked = SenderRequest { repository, digest, base: wanted.bases.first()?.clone() };
         let answer =
             self.peers.client.ask(&holder.node, post("/peer/v1/delta-sender", &asked), STALL_MAX).await;
-        serde_json::from_slice::<String>(&answer.ok()??.1).ok()?.parse().ok()
+        let Ok(Some((_, body))) = answer else { return None };
+        let sender: String = serde_json::from_slice(&body).ok()?;
+        sender.parse().ok()
     }
 
     async fn delta_from(

@@ -37,6 +37,7 @@ pub(super) struct Suspects(Mutex<HashMap<(Digest, NodeId), u32>>);
 
 impl Suspects {
     pub(super) fn add(&self, digest: &Digest, nodes: &[NodeId]) {
+        // A sole sender is certainly responsible.
         let weight = if nodes.len() == 1 { 100 } else { 1 };
         let mut suspects = self.0.lock();
         if suspects.len() >= SUSPECTS_MAX {
@@ -137,11 +138,11 @@ impl Downloader {
             members.retain(|member| !avoided.contains(&member.node));
             limit = HURRIED_ANSWER_MAX;
         }
-        let weight = |member: &Member| {
+        let rank = |member: &Member| {
             let suspicion = self.suspects.weight(digest, &member.node);
             (suspicion, avoided.contains(&member.node), !self.peers.is_near(member))
         };
-        members.sort_by_key(weight);
+        members.sort_by_key(rank);
         let clock = &self.peers.runtime.clock;
         let ask = async |member: &Member| {
             let begun = clock.monotonic();
@@ -157,18 +158,18 @@ impl Downloader {
             .is_some_and(|(_, size)| size >= EXCHANGED_BYTES_MIN);
         let mut answers = Answers { absent: members.is_empty(), ..Answers::none() };
         let senders = self.locator.replicas().senders(repository);
-        for equals in members.chunk_by(|one, other| weight(one) == weight(other)) {
+        for equals in members.chunk_by(|left, right| rank(left) == rank(right)) {
             // A member that offers the repository almost always has the blob, which spares the others a request.
             if let Some(sender) =
-                equals.iter().find(|one| senders.contains(&one.node) && !avoided.contains(&one.node))
+                equals.iter().find(|member| senders.contains(&member.node) && !avoided.contains(&member.node))
                 && let Ok(Ok(Some(found))) =
                     timeout(&*self.peers.runtime.clock, SENDER_ALONE_FOR, ask(sender)).await
             {
                 return Answers { found: Some(found), ..answers };
             }
-            let (first, alone_for) = self.asked_first(repository, equals, is_exchanged);
-            let mut asking: FuturesUnordered<_> = first.iter().copied().map(ask).collect();
-            let alone = async {
+            let (preferred, alone_for) = self.asked_first(repository, equals, is_exchanged);
+            let mut asking: FuturesUnordered<_> = preferred.iter().copied().map(ask).collect();
+            let ask_preferred = async {
                 while let Some(answer) = asking.next().await {
                     if answers.add(answer) {
                         return true;
@@ -177,11 +178,17 @@ impl Downloader {
                 false
             };
             // These requests go on beside the others: during a rollout, an answer waits behind pieces.
-            if timeout(&*self.peers.runtime.clock, alone_for, alone).await.is_ok_and(|is_found| is_found) {
+            if timeout(&*self.peers.runtime.clock, alone_for, ask_preferred)
+                .await
+                .is_ok_and(|is_found| is_found)
+            {
                 return answers;
             }
             asking.extend(
-                equals.iter().filter(|one| first.iter().all(|asked| asked.node != one.node)).map(ask),
+                equals
+                    .iter()
+                    .filter(|member| preferred.iter().all(|asked| asked.node != member.node))
+                    .map(ask),
             );
             while let Some(answer) = asking.next().await {
                 if answers.add(answer) {
@@ -202,19 +209,19 @@ impl Downloader {
         members: &'a [Member],
         is_exchanged: bool,
     ) -> (Vec<&'a Member>, Duration) {
-        let mut first = Vec::from_iter(self.locator.likeliest(repository, members));
+        let mut preferred = Vec::from_iter(self.locator.likeliest(repository, members));
         let alone_for = asked_alone_for(members.len());
         if members.len() < MANY_MEMBERS {
-            return (if is_exchanged { first } else { Vec::new() }, alone_for);
+            return (if is_exchanged { preferred } else { Vec::new() }, alone_for);
         }
         if !is_exchanged
             && let Some(parent) = self.pieces.parent()
-            && first.iter().all(|one| one.node != parent)
+            && preferred.iter().all(|member| member.node != parent)
         {
             // Also ask this node's parent in the chain, which spares the holder a copy for each member.
-            first.extend(members.iter().find(|member| member.node == parent));
+            preferred.extend(members.iter().find(|member| member.node == parent));
         }
-        (first, alone_for)
+        (preferred, alone_for)
     }
 
     /// Whether a manifest or an upstream registry puts a blob into a repository. Only then may a member supply it from

@@ -37,20 +37,21 @@ impl Downloader {
             return Ok(None);
         }
         drop(view);
-        // Any mirror may have a tag or digest of its upstream registry.
-        let is_expected = digest.is_some_and(|digest| {
+        let must_exist = digest.is_some_and(|digest| {
             ledger::must_exist(&self.peers.registry, repository, digest).unwrap_or(true)
-        }) || !self.peers.mirrors_of(repository).is_empty();
+        });
+        // Any mirror may have a tag or digest of its upstream registry.
+        let is_expected = must_exist || !self.peers.mirrors_of(repository).is_empty();
         let path = format!("/v2/{repository}/manifests/{reference}");
         let is_hurried = self.is_hurried(repository);
         // The images of an engine have no replicas, so no other member can say that they do not exist.
-        let lacks_engine = AtomicBool::new(false);
+        let has_engine_failed = AtomicBool::new(false);
         let ask = async |member: &Member| {
             let path = self.leftovers.literal_path(member, repository, &path);
             let asking = self.peers.client.get(&member.node, &path, MANIFEST_MAX);
             let answer = self.ask(member, repository, asking).await;
             if answer.is_err() && self.locator.offers_from_engine(&member.node, repository) {
-                lacks_engine.store(true, Ordering::Relaxed);
+                has_engine_failed.store(true, Ordering::Relaxed);
             }
             let Some((head, bytes)) = answer.map_err(|error| unavailable(member, &error))? else {
                 return Ok(None);
@@ -71,6 +72,7 @@ impl Downloader {
             self.locator.has_manifest(member.node, repository);
             Ok(Some(Manifest { digest: actual, media_type, bytes }))
         };
+
         let ask = &ask;
         let ask_all = |mut members: Vec<Member>| async move {
             let mut answers = Answers::none();
@@ -87,11 +89,15 @@ impl Downloader {
                 return answers;
             }
             let mut asking: FuturesUnordered<_> = members.iter().map(ask).collect();
-            while let Some(answer) = asking.next().await
-                && !answers.add(answer)
-            {}
+            while let Some(answer) = asking.next().await {
+                let is_found = answers.add(answer);
+                if is_found {
+                    break;
+                }
+            }
             answers
         };
+
         let Answers { found, mut absent, failed } =
             self.search_members(repository, is_expected).run(ask_all).await;
         if found.is_some() {
@@ -105,11 +111,14 @@ impl Downloader {
         }
         // If the directory has answered, its answers decide whether members that failed are a reason for doubt.
         absent |= self.locator.was_answered(repository);
-        if let (Some(digest), Some(_)) = (digest, &failed) {
+        if let Some(digest) = digest
+            && failed.is_some()
+        {
             self.names.lookup_failed(digest);
         }
+        let may_be_in_failed_engine = digest.is_none() && has_engine_failed.load(Ordering::Relaxed);
         match failed {
-            Some(error) if !absent || digest.is_none() && lacks_engine.load(Ordering::Relaxed) => Err(error),
+            Some(error) if !absent || may_be_in_failed_engine => Err(error),
             _ => Ok(None),
         }
     }

@@ -29,7 +29,7 @@ impl DirectDownloads {
             Transfer { digest, repository, size, held, received: BTreeMap::new(), sent: BTreeMap::new() };
         let transfer = Arc::new(Mutex::new(transfer));
         let mut running = self.0.lock();
-        running.retain(|one| one.strong_count() > 0);
+        running.retain(|download| download.strong_count() > 0);
         running.push(Arc::downgrade(&transfer));
         DirectDownload(transfer)
     }

@@ -129,18 +129,20 @@ impl Downloader {
         if !matches!(request.part, LayerPart::Range { .. }) {
             members.retain(|member| self.peers.may_resolve(member, repository));
         }
-        let mut first = 0;
+        let mut random_count = 0;
         if let LayerPart::Range { is_urgent: false, .. } = request.part {
             let random = RandomState::new();
             members.sort_by_cached_key(|member| (!self.peers.is_near(member), random.hash_one(member.node)));
-            first = RANDOM_FIRST;
+            random_count = RANDOM_FIRST;
         }
-        let known = self.part_holders.last_sender.get(&request.digest);
-        let known = known.or_else(|| self.locator.likeliest(repository, &members).map(|member| member.node));
-        if let Some(position) =
-            members.iter().position(|member| Some(member.node) == known).filter(|at| *at > first)
+        let known_holder = self.part_holders.last_sender.get(&request.digest);
+        let known_holder =
+            known_holder.or_else(|| self.locator.likeliest(repository, &members).map(|member| member.node));
+        // Move the known holder forward, to just behind the random members.
+        if let Some(position) = members.iter().position(|member| Some(member.node) == known_holder)
+            && position > random_count
         {
-            members[first..=position].rotate_right(1);
+            members[random_count..=position].rotate_right(1);
         }
         members.sort_by_cached_key(|member| self.pieces.is_avoided(&member.node));
         members

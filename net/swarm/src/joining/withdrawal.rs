@@ -38,7 +38,11 @@ impl Joining {
             self.accounts.store.read(|table| table.record(LOGINS_ROW)?.written_ms()).await.flatten();
         // A member that was there before the logins took its pushes by the rules of that time.
         let met_ms = members.iter().map(|member| member.met_ms).min();
-        let Some(logins_ms) = logins_ms.filter(|logins_ms| met_ms > Some(*logins_ms)) else { return Ok(()) };
+        let Some(logins_ms) = logins_ms else { return Ok(()) };
+        let has_joined_later = met_ms.is_some_and(|met_ms| met_ms > logins_ms);
+        if !has_joined_later {
+            return Ok(());
+        }
         let since_ms = logins_ms.max(self.state.load(JOINED_FILE).await);
         let applies_to = |change: &NameChange, _| {
             !change.accounts
@@ -64,14 +68,15 @@ impl Joining {
         if late.is_empty() {
             return Ok(());
         }
-        let excluded = late.iter().filter_map(|(id, one)| Some((id.parse().ok()?, one.here_ms)));
+        let excluded = late.iter().filter_map(|(id, exclusion)| Some((id.parse().ok()?, exclusion.here_ms)));
         let distrusted_ms = self.accounts.store.distrust(excluded.collect()).await?;
         let applies_to = |change: &NameChange, arrived_ms: Option<u64>| {
             // The excluded machine may have added the retention rule or the user that made a deletion.
             let is_doubtful_deletion = change.target.is_none()
                 && distrusted_ms
                     .is_some_and(|since_ms| arrived_ms.unwrap_or(change.stamp.time_ms) >= since_ms);
-            is_doubtful_deletion || late.iter().any(|(id, one)| one.covers(id, change, arrived_ms))
+            is_doubtful_deletion
+                || late.iter().any(|(id, exclusion)| exclusion.covers(id, change, arrived_ms))
         };
         let count = Withdrawal { registry, applies_to: &applies_to }.run().await?;
         if count > 0 {

@@ -94,21 +94,23 @@ impl Merges {
             let before = relevant(rows);
             let differing =
                 before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key));
-            let others = offers
+            let repositories_of_others = offers
                 .iter()
                 .filter(|(other, _)| *other != node)
-                .flat_map(|(_, own)| own.repositories.keys());
+                .flat_map(|(_, state)| state.repositories.keys());
             let question = Question {
                 rows: differing.map(|key| (key.clone(), after.get(key).cloned())).collect(),
-                repositories: others
+                repositories: repositories_of_others
                     .chain(images.keys().map(|(name, _)| name))
                     .map(|name| hash(name))
                     .collect(),
             };
-            let side = match node {
-                _ if Some(node) == sharer => "in the swarm".to_owned(),
-                _ if node == exchange.peers.discovery.id() => "on this node".to_owned(),
-                _ => format!("on {}", label(&exchange.peers.member(&node))),
+            let side = if Some(node) == sharer {
+                "in the swarm".to_owned()
+            } else if node == exchange.peers.discovery.id() {
+                "on this node".to_owned()
+            } else {
+                format!("on {}", label(&exchange.peers.member(&node)))
             };
             let outlook =
                 self.ask_for_outlook(exchange, &node, question).await.unwrap_or_else(|why| Outlook {
@@ -118,12 +120,9 @@ impl Merges {
                     )],
                     ..Outlook::default()
                 });
-            effects.extend(
-                outlook
-                    .effects
-                    .into_iter()
-                    .map(|one| Effect::new(one.kind, format!("{side}, {}", one.description))),
-            );
+            for effect in outlook.effects {
+                effects.push(Effect::new(effect.kind, format!("{side}, {}", effect.description)));
+            }
             for (repository, tags) in outlook.tags {
                 for (tag, digest) in tags {
                     images.entry((repository.clone(), tag)).or_default().insert(digest);

@@ -112,6 +112,8 @@ impl NameResolver {
         if self.peers.is_only_member() {
             return Ok(());
         }
+
+        // A tag that this node knows stands for its manifest.
         let digest = match name {
             Some(Reference::Tag(tag)) => self.peers.registry.stored().view()?.tag(repository, tag)?,
             Some(Reference::Digest(digest)) => Some(digest.clone()),
@@ -127,9 +129,8 @@ impl NameResolver {
         let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
         // A blob that was deleted and pushed again keeps its tombstone, and so does a manifest until it follows its tag.
         let must_exist = |digest| ledger::must_exist(&self.peers.registry, repository, digest);
-        if change.is_some_and(|change| change.target.is_none())
-            && !digest.as_ref().map_or(Ok(false), must_exist)?
-        {
+        let is_deleted = change.is_some_and(|change| change.target.is_none());
+        if is_deleted && !digest.as_ref().map_or(Ok(false), must_exist)? {
             return Ok(());
         }
         // A node without connections lists what it has, as it serves the tags that it has.
@@ -137,8 +138,11 @@ impl NameResolver {
         drop(view);
         let lists_own_copy = name.is_none() && has_images;
         let is_alone = !self.is_answered(&coverage) || self.is_joining(&coverage);
-        if is_alone && !lists_own_copy && !(has_images && self.answers_for_both(repository).await) {
-            return Err(NamesError::NotConnected);
+        if is_alone && !lists_own_copy {
+            let may_answer_alone = has_images && self.answers_for_both(repository).await;
+            if !may_answer_alone {
+                return Err(NamesError::NotConnected);
+            }
         }
         let mut is_doubtful =
             coverage.holders_away || self.holders_may_be_away(repository, name.as_ref(), &coverage.silent);
@@ -166,11 +170,16 @@ impl NameResolver {
 
     /// Whether another member has answered a lookup, or none had to.
     pub(super) fn is_answered(&self, coverage: &Coverage) -> bool {
-        coverage.answered > 0 || coverage.silent.is_empty() && self.peers.is_only_storage_member()
+        if coverage.answered > 0 {
+            return true;
+        }
+        coverage.silent.is_empty() && self.peers.is_only_storage_member()
     }
 
     fn misses_storage_member(&self) -> bool {
-        !self.peers.discovery.select(|one| (!one.is_reachable() && !one.is_cache).then_some(())).is_empty()
+        let is_missing = |member: &Member| !member.is_reachable() && !member.is_cache;
+        let missing = self.peers.discovery.select(|member| is_missing(member).then_some(()));
+        !missing.is_empty()
     }
 
     /// Whether a name is a blob of a spread repository, whose replica holders may be away although this node is not.
@@ -217,16 +226,22 @@ impl NameResolver {
             self.peers.discovery.member(node).is_none() && !self.peers.departures.has_left(node)
         });
         let mut unmet: Vec<Member> = unmet.map(|node| self.peers.member(node)).collect();
-        unmet.iter_mut().for_each(|member| member.seen_ms = now_ms);
+        for member in &mut unmet {
+            member.seen_ms = now_ms;
+        }
         let mut lost =
             self.peers.discovery.select(|member| is_lost(member).then(|| (member.node, seen_ms(member))));
         lost.extend(unmet.iter().map(|member| (member.node, now_ms)));
+
+        // Was the writer lost just now?
         let writer = name.and_then(|name| self.writer_of(repository, name));
         let was_writing =
-            |node| Some(node) == writer || name.is_none() && self.awaits_tag_of(node, repository);
+            |node| Some(node) == writer || (name.is_none() && self.awaits_tag_of(node, repository));
         if lost.iter().any(|(node, seen_ms)| now_ms < seen_ms + together_ms && was_writing(*node)) {
             return true;
         }
+
+        // Were the replica holders lost together?
         if lost.len() < settings.copies {
             return false;
         }

@@ -71,8 +71,10 @@ impl NameResolver {
         let mut holders = self.locator.replicas().confirmed_holders(repository);
         let copies = self.peers.sharing.settings.copies;
         if copies > 1 {
-            let mut storage =
-                self.peers.discovery.select(|one| (!one.is_cache).then_some((one.node, one.position)));
+            let mut storage = self
+                .peers
+                .discovery
+                .select(|member| (!member.is_cache).then_some((member.node, member.position)));
             if !self.peers.is_cache() {
                 storage.push((self.peers.discovery.id(), self.peers.position));
             }
@@ -106,7 +108,8 @@ impl NameResolver {
         missing.retain(|member| {
             let is_holder =
                 likely.contains(&member.node) || found.holders.get(&member.node) >= Some(&Claim::Replica);
-            found.writers.contains(&member.node) || is_holder && !member.is_cache
+            let is_storage_holder = is_holder && !member.is_cache;
+            found.writers.contains(&member.node) || is_storage_holder
         });
         missing
     }

@@ -38,7 +38,9 @@ impl Default for Announcements {
 
 impl NameResolver {
     fn latest_stamp(&self, repository: &RepositoryName, name: &Reference) -> Option<Stamp> {
-        Some(self.peers.registry.stored().view().ok()?.change(repository, name).ok()??.stamp)
+        let view = self.peers.registry.stored().view().ok()?;
+        let Ok(Some(change)) = view.change(repository, name) else { return None };
+        Some(change.stamp)
     }
 
     pub(super) fn note_announced_tag(
@@ -60,7 +62,7 @@ impl NameResolver {
 
     /// Forgets an announcement once its member answers after its push has ended, because the push may have failed.
     /// Otherwise records whether the member left the lookup unanswered.
-    pub(super) fn settle_announcement(&self, repository: &RepositoryName, tag: &Reference, found: &Findings) {
+    pub(super) fn update_announcement(&self, repository: &RepositoryName, tag: &Reference, found: &Findings) {
         let key = (repository.clone(), tag.clone());
         let Some(announcement) = self.announcements.0.get(&key) else { return };
         let writer = announcement.stamp.node;
@@ -97,9 +99,13 @@ impl NameResolver {
         // On a slow line, an announcement can arrive after its change, or before the writer's previous change.
         let is_same_writer = announcement.stamp.node == latest.node;
         let margin_ms = if is_same_writer { CLOCKS_DIFFER_MS } else { 0 };
-        let is_other_change =
-            announcement.before == Some(latest) || is_same_writer && announcement.image.is_some();
-        (is_other_change && announcement.stamp.time_ms > latest.time_ms + margin_ms).then_some(announcement)
+        let is_for_another_image = is_same_writer && announcement.image.is_some();
+        let is_other_change = announcement.before == Some(latest) || is_for_another_image;
+        if !is_other_change {
+            return None;
+        }
+        let is_later = announcement.stamp.time_ms > latest.time_ms + margin_ms;
+        is_later.then_some(announcement)
     }
 
     /// See [`dockless_registry::Names::awaited_image`].
@@ -123,7 +129,7 @@ impl NameResolver {
                 is_overdue: is_long_ago(since_ms),
             });
         }
-        let holder = peers.discovery.member(&change.stamp.node).filter(|one| !peers.answers(one))?;
+        let holder = peers.discovery.member(&change.stamp.node).filter(|member| !peers.answers(member))?;
         let is_overdue = !holder.connected && is_long_ago(holder.seen_ms);
         Some(AwaitedImage { newest: Some(image), holder: label(&holder), is_overdue })
     }

@@ -55,23 +55,22 @@ impl NameResolver {
             (is_final || !**was_asked) && sharing.is_shared(name)
         };
         let due = Vec::from_iter(join.brought().iter().filter(is_due).map(|(name, _)| name.clone()));
-        let before = join.record().replaced_count;
+        let replaced_before = join.record().replaced_count;
         let compare = |repository: RepositoryName| async move {
             if self.compare(&repository).await && is_final {
                 join.brought().remove(&repository);
             }
         };
         stream::iter(due).for_each_concurrent(AT_ONCE, compare).await;
-        let left = Vec::from_iter(join.brought().keys().cloned());
-        let left = match left.len() {
+        let remaining = Vec::from_iter(join.brought().keys().cloned());
+        let uncompared = match remaining.len() {
             0 => Uncompared::Nothing,
-            ..=SAVED_MAX if is_final => Uncompared::Only(left),
+            ..=SAVED_MAX if is_final => Uncompared::Only(remaining),
             _ => Uncompared::All,
         };
-        let is_changed = std::mem::replace(&mut join.record().uncompared, left.clone()) != left;
-        if (is_changed || join.record().replaced_count != before)
-            && let Err(error) = join.save().await
-        {
+        let uncompared_before = std::mem::replace(&mut join.record().uncompared, uncompared.clone());
+        let is_changed = uncompared_before != uncompared || join.record().replaced_count != replaced_before;
+        if is_changed && let Err(error) = join.save().await {
             tracing::debug!(%error, "saving the state of the join failed; the next start compares again");
         }
     }

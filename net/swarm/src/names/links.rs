@@ -18,11 +18,11 @@ impl NameResolver {
     /// The nearest connected members that may read a repository.
     fn near_members(&self, repository: Option<&RepositoryName>) -> Vec<Member> {
         let may_read =
-            |one: &Member| repository.is_none_or(|name| self.peers.sharing.may_read(Some(one), name));
+            |member: &Member| repository.is_none_or(|name| self.peers.sharing.may_read(Some(member), name));
         self.peers
             .connected()
             .into_iter()
-            .filter(|one| one.connected && may_read(one))
+            .filter(|member| member.connected && may_read(member))
             .take(ASKED_MAX)
             .collect()
     }
@@ -86,7 +86,9 @@ impl NameResolver {
         });
         // Cap the time at a plausible value, because it can become the timestamp of a tombstone.
         let newest_ms = self.peers.newest_plausible().as_ms();
-        links.iter_mut().for_each(|link| link.used_ms = link.used_ms.min(newest_ms - 1));
+        for link in &mut links {
+            link.used_ms = link.used_ms.min(newest_ms - 1);
+        }
         (member, links)
     }
 

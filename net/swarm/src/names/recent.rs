@@ -42,16 +42,16 @@ impl RecentQueries {
         now: Duration,
     ) -> Option<Freshness> {
         let memory = self.0.lock();
-        let one = |name: Option<&Reference>| {
+        let recent_answer = |name: Option<&Reference>| {
             let (at, freshness) = memory.answered.get(&(repository.clone(), name.cloned()))?;
             (now.saturating_sub(*at) < ANSWERS_REUSED_FOR).then_some(*freshness)
         };
-        if let Some(freshness) = one(None) {
+        if let Some(freshness) = recent_answer(None) {
             return Some(freshness);
         }
-        let each: Option<Vec<Freshness>> = names?.iter().map(|name| one(Some(name))).collect();
-        let confirmed = each?.iter().all(|freshness| *freshness == Freshness::Current);
-        Some(if confirmed { Freshness::Current } else { Freshness::Unconfirmed })
+        let answers: Option<Vec<Freshness>> = names?.iter().map(|name| recent_answer(Some(name))).collect();
+        let is_confirmed = answers?.iter().all(|freshness| *freshness == Freshness::Current);
+        Some(if is_confirmed { Freshness::Current } else { Freshness::Unconfirmed })
     }
 
     pub(super) fn note(
@@ -96,7 +96,7 @@ impl RecentQueries {
     ) -> Vec<Digest> {
         let mut memory = self.0.lock();
         memory.pushing.remove(repository);
-        let done = memory.deleting.extract_if(.., |(of, digest), _| of == repository && is_done(digest));
+        let done = memory.deleting.extract_if(.., |(name, digest), _| name == repository && is_done(digest));
         done.map(|((_, digest), _)| digest).collect()
     }
 

@@ -37,6 +37,8 @@ impl NameResolver {
         if is_recent && self.locator.writers(repository).is_empty() {
             return Ok(());
         }
+
+        // List the referrers on the members, and copy them.
         let lookup = self.read_names(repository, Some(&[Reference::Digest(subject.clone())])).await;
         let members = self.locator.sources_of_names(repository).await;
         let asking: Vec<_> =
@@ -55,6 +57,8 @@ impl NameResolver {
             timeout(&*self.peers.runtime.clock, REFERRERS_WITHIN, self.copy_referrers(repository, found))
                 .await;
         let copied = copied.unwrap_or(Err(NamesError::ReferrersIncomplete));
+
+        // Decide whether the list may be incomplete.
         let may_be_hidden =
             !self.peers.registry.is_mirrored(repository) && self.may_hide_referrers(&lookup, &failed);
         let gap = match &copied {
@@ -73,7 +77,7 @@ impl NameResolver {
         copied?;
         // An image that was not pushed to the swarm may come from the registry beside that member.
         if may_be_hidden
-            || is_source_down && ledger::is_only_cached(&self.peers.registry, repository, subject)?
+            || (is_source_down && ledger::is_only_cached(&self.peers.registry, repository, subject)?)
         {
             return Err(NamesError::ReferrersIncomplete);
         }
@@ -125,8 +129,8 @@ impl NameResolver {
         };
         let mut copying = futures_util::stream::iter(found).map(copy).buffer_unordered(AT_ONCE);
         let mut copied = Ok(());
-        while let Some(one) = copying.next().await {
-            match one {
+        while let Some(result) = copying.next().await {
+            match result {
                 // An unknown manifest was deleted meanwhile.
                 Ok(()) | Err(Error::ManifestUnknown) => {}
                 Err(error) => copied = Err(error.into()),

@@ -49,13 +49,17 @@ impl NameResolver {
             if lookup == Some("read") {
                 let announcement = self.locator.announcement(repository, name);
                 entry.announcement =
-                    announcement.map(|one| (Hint::of(&self.peers.member(&one.node)), one.time_ms));
+                    announcement.map(|stamp| (Hint::of(&self.peers.member(&stamp.node)), stamp.time_ms));
             }
             let reader = match request.get("renewing") {
                 Some(_) => Leasing::Renews(position(repository).distance(asker.position)),
                 None => Leasing::Takes,
             };
-            let lease = request.get("leasing").and_then(|_| self.lease_for_reader(repository, name, reader));
+            let lease = if request.get("leasing").is_some() {
+                self.lease_for_reader(repository, name, reader)
+            } else {
+                None
+            };
             entry.lease_ms = match lease {
                 Some(left) if ledger::knows(&self.peers.registry, repository, Some(&names)) => {
                     Some(left.as_millis() as u64)
@@ -63,6 +67,8 @@ impl NameResolver {
                 _ => None,
             };
         }
+
+        // Read the changes: those since a position, a page of all, or those of the requested names.
         let view = self.peers.registry.stored().view()?;
         let reads_names = !matches!(lookup, Some("locate" | "register"));
         let changed = match &names[..] {
@@ -85,6 +91,8 @@ impl NameResolver {
         if !compat::takes_offers(&asker) {
             protocol1::add_targets(&view, repository, &mut changes)?;
         }
+
+        // Tell the member what this node may not know yet.
         let mut writers = if entry.is_none() { self.locator.writers(repository) } else { BTreeSet::new() };
         writers.retain(|writer| self.peers.member(writer).is_reachable());
         let is_here = match (&names[..], changes.first().and_then(|change| change.target.as_ref())) {

@@ -71,7 +71,8 @@ impl Replication {
                 let tracked = tracker.repositories.entry(repository.clone()).or_default();
                 let others = tracked.fewest_replicas(&members, index, Member::is_reachable);
                 // A cache owes nothing if the request has changed nothing.
-                (if tracked.is_exempt { wanted } else { own + others }, tracked.copying_at, tracked.problem())
+                let copies = if tracked.is_exempt { wanted } else { own + others };
+                (copies, tracked.copying_at, tracked.problem())
             };
             if copies >= wanted {
                 return Ok(());

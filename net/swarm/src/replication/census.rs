@@ -60,14 +60,16 @@ impl Replication {
         self.track_changes(answered.is_some())?;
         let members = self.locator.present();
         let view = self.peers.registry.stored().view()?;
-        let answers = |one: &Member| one.is_reachable() && answered.is_none_or(|all| all.contains(&one.node));
+        let answers = |member: &Member| {
+            member.is_reachable() && answered.is_none_or(|nodes| nodes.contains(&member.node))
+        };
         let has_receiver = members.values().any(answers);
         let mut missing = Vec::new();
         for (repository, tracked) in &self.state.tracker.lock().repositories {
             let confirmed = tracked.confirmed(&members, tracked.changed, Parts::NONE);
-            let mut lacking = confirmed.flat_map(|(_, confirmation)| &confirmation.lacking_here);
+            let mut once_lacking = confirmed.flat_map(|(_, confirmation)| &confirmation.lacking_here);
             let lacking = if tracked.is_holder && tracked.own_parts.is_none() {
-                lacking.find(|blob| self.lacks(&view, repository, blob))
+                once_lacking.find(|blob| self.lacks(&view, repository, blob))
             } else {
                 None
             };
@@ -117,7 +119,7 @@ impl Replication {
         let is_whole_here = whole().count() == confirmed.len()
             && match tracked.own_parts {
                 Some(parts) => parts.contains(share) && is_complete(),
-                None => confirmed.is_empty() || tracked.is_holder && is_complete(),
+                None => confirmed.is_empty() || (tracked.is_holder && is_complete()),
             };
         let own = usize::from(is_whole_here && !self.peers.is_cache());
         Replicas {

@@ -43,10 +43,12 @@ impl Replication {
         let Some(head) = view.manifest_head(repository, digest)? else { return Ok(None) };
         let expires_in_ms = self.peers.registry.replicas().lifetime(view, repository, digest)?.map(|own| {
             let original = self.expiries.lock().get(&format!("{repository}@{}", own.root)).copied();
-            let original = original.filter(|original| own.used_ms <= original.copied_ms);
-            original
-                .map_or(own.until_ms, |original| original.until_ms)
-                .saturating_sub(self.peers.runtime.clock.unix_ms())
+            // The expiry of the original applies unless the replica was used since it was copied.
+            let until_ms = match original {
+                Some(original) if own.used_ms <= original.copied_ms => original.until_ms,
+                _ => own.until_ms,
+            };
+            until_ms.saturating_sub(self.peers.runtime.clock.unix_ms())
         });
         let offered = OfferedManifest { digest: digest.clone(), media_type: head.media_type, expires_in_ms };
         Ok((expires_in_ms != Some(0)).then_some(offered))
@@ -68,9 +70,11 @@ impl Replication {
             return Ok(false);
         }
         // Without this comparison, members with slow clocks would renew each other's replicas again and again.
-        let left = |one: &OfferedManifest| one.expires_in_ms.map_or(Duration::MAX, Duration::from_millis);
-        let own = self.offer_of(&view, repository, digest)?.as_ref().map_or(Duration::ZERO, left);
-        Ok(own.saturating_add(NEGLIGIBLE) < left(offered))
+        let time_left =
+            |manifest: &OfferedManifest| manifest.expires_in_ms.map_or(Duration::MAX, Duration::from_millis);
+        let own_time_left =
+            self.offer_of(&view, repository, digest)?.as_ref().map_or(Duration::ZERO, time_left);
+        Ok(own_time_left.saturating_add(NEGLIGIBLE) < time_left(offered))
     }
 
     /// Records the remaining lifetime of a manifest that was just copied.

@@ -77,6 +77,8 @@ impl Replication {
             incomplete: BTreeSet::new(),
             lacking_here: BTreeSet::new(),
         };
+
+        // With an earlier confirmation, collect only the changes since then, if the ledger can list them.
         let mut changed = None;
         if let Some(earlier) = earlier
             && earlier.incomplete.len() < BATCH
@@ -89,20 +91,22 @@ impl Replication {
             let manifests = images_of(&view, repository, &names, earlier.incomplete)?;
             changed = Some((manifests, latest_changes(&view, repository, names)?));
         }
-        let mut late = BTreeSet::new();
+
+        // Collect what has changed during the comparison.
+        let mut changed_meanwhile = BTreeSet::new();
         if !differences.is_all() {
             match view.names_since(repository, compared_at, CHANGED_MAX)? {
                 Some(names) => {
                     let images = images_of(&view, repository, &names, BTreeSet::new())?;
-                    late.extend(images.into_iter().map(Reference::Digest));
-                    late.extend(
+                    changed_meanwhile.extend(images.into_iter().map(Reference::Digest));
+                    changed_meanwhile.extend(
                         latest_changes(&view, repository, names)?.into_iter().map(|change| change.name),
                     );
                 }
                 None => differences = Differences::all(),
             }
         }
-        let is_due = |name: &Reference| differences.contains(name) || late.contains(name);
+        let is_due = |name: &Reference| differences.contains(name) || changed_meanwhile.contains(name);
         drop(view);
         if !compat::takes_offers(member) {
             let request = protocol1::copy_request(repository);
@@ -114,6 +118,8 @@ impl Replication {
             self.offer_names(member, repository, &changes, parts).await?;
             return Ok(confirmation);
         }
+
+        // Otherwise offer all manifests that are due, page by page.
         let mut after = None;
         let mut due = Vec::new();
         loop {
@@ -131,16 +137,18 @@ impl Replication {
         if !compat::takes_offers(member) {
             return Ok(confirmation);
         }
+
+        // Then offer the names that are due.
         let mut after = None;
-        let mut offered = confirmation.index;
+        let mut offered_index = confirmation.index;
         loop {
             let view = self.peers.registry.stored().view()?;
             let (mut page, next) = view.changes(repository, after.as_ref(), BATCH)?;
             page.retain(|change| is_due(&change.name));
             // The page may have tags that were pushed during this offer.
-            let later = view.names_since(repository, offered, CHANGED_MAX)?.unwrap_or_default();
+            let later = view.names_since(repository, offered_index, CHANGED_MAX)?.unwrap_or_default();
             let manifests = images_of(&view, repository, &later, BTreeSet::new())?;
-            offered = view.index();
+            offered_index = view.index();
             drop(view);
             self.offer_manifests(member, repository, &manifests, &mut confirmation).await?;
             self.offer_names(member, repository, &page, parts).await?;
@@ -201,6 +209,8 @@ impl Replication {
             }
             let receipt =
                 self.send_offer(member, repository, &changes, &manifests, confirmation.parts).await?;
+
+            // Compare the receipt with what this node has.
             for OfferedManifest { digest, .. } in manifests {
                 self.require_manifest(repository, &digest, &receipt)?;
                 let blobs =

@@ -68,9 +68,12 @@ impl Replication {
         let repository = repository.clone();
         let layers = layers.clone();
         self.peers.spawn("fetch lacking layers", async move {
-            if !this.fetch_layers(&repository, &layers).await
-                && this.completing.lock().insert(repository.clone())
-            {
+            if this.fetch_layers(&repository, &layers).await {
+                return;
+            }
+            // Only one task for each repository keeps trying.
+            let is_first_task = this.completing.lock().insert(repository.clone());
+            if is_first_task {
                 this.keep_fetching(&repository).await;
                 this.completing.lock().remove(&repository);
             }

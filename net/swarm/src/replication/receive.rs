@@ -142,9 +142,9 @@ impl Replication {
         } else if self.state.is_spread(repository) && compat::stores_parts(&self.peers.member(&sender)) {
             return Ok(Receipt { is_spread: true, ..Receipt::default() });
         }
-        let mut digests: BTreeSet<Digest> =
+        let mut to_confirm: BTreeSet<Digest> =
             changes.iter().filter_map(|change| change.target.clone()).collect();
-        digests.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
+        to_confirm.extend(manifests.iter().map(|manifest| manifest.digest.clone()));
         self.peers.note_clock(sender, UnixTime::from_ms(now_ms));
         let changes = self.peers.accepted(&self.peers.member(&sender), repository, changes);
         if self.peers.registry.is_mirrored(repository) {
@@ -158,7 +158,7 @@ impl Replication {
         // Merge the tags of objects only after their manifests are stored. A bucket cannot be listed while it has a
         // name without its manifest, and the sender may be lost at any time.
         let offered: BTreeSet<_> = manifests.iter().map(|manifest| manifest.digest.clone()).collect();
-        let (objects, changes): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| {
+        let (object_tags, changes): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| {
             matches!(&change.name, Reference::Tag(tag) if is_object_tag(tag))
                 && change.target.as_ref().is_some_and(|digest| offered.contains(digest))
         });
@@ -167,6 +167,7 @@ impl Replication {
         for (tag, image) in &released {
             self.peers.registry.release(repository, tag, image).await?;
         }
+
         let mut receipt = Receipt::default();
         let mut blobs = Vec::new();
         let mut seen = BTreeSet::new();
@@ -178,13 +179,15 @@ impl Replication {
         while let Some(stored) = storing.next().await {
             match stored {
                 Ok(needed) => blobs.extend(needed.into_iter().filter(|blob| seen.insert(blob.clone()))),
-                Err(error @ ReplicationError::Peer(_)) if !objects.is_empty() => return Err(error),
+                Err(error @ ReplicationError::Peer(_)) if !object_tags.is_empty() => return Err(error),
                 Err(error) => receipt.problem = Some(error.to_string()),
             }
         }
-        if !objects.is_empty() && !self.peers.merge(repository, objects).await? {
+        if !object_tags.is_empty() && !self.peers.merge(repository, object_tags).await? {
             return Err(ReplicationError::FutureChange);
         }
+
+        // Copy the blobs.
         let context = &RequestContext::by_owner(repository);
         let storing = blobs.into_iter().map(|blob| async move {
             self.peers.registry.replicate_layer(context, &blob).await.map(|()| blob)
@@ -199,9 +202,13 @@ impl Replication {
         if !is_merged {
             return Err(ReplicationError::FutureChange);
         }
+
+        // Confirm the manifests that are here now.
         let view = self.peers.registry.stored().view()?;
-        for digest in digests {
-            receipt.manifests.extend(view.manifest_head(repository, &digest)?.map(|_| digest));
+        for digest in to_confirm {
+            if view.manifest_head(repository, &digest)?.is_some() {
+                receipt.manifests.insert(digest);
+            }
         }
         Ok(receipt)
     }
@@ -225,9 +232,10 @@ impl Replication {
             let bytes = self.read_manifest(sender, repository, &offered.digest).await?;
             let parsed = ParsedManifest::parse(&bytes, Some(&offered.media_type))
                 .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
-            let blobs = parsed.facts.references.into_iter().filter(|one| one.kind == ReferenceKind::Blob);
+            let blobs =
+                parsed.facts.references.into_iter().filter(|reference| reference.kind == ReferenceKind::Blob);
             receipt.blobs.extend(blobs.map(|blob| blob.digest));
-            receipt.manifests.extend([offered.digest]);
+            receipt.manifests.insert(offered.digest);
         }
         Ok(needed)
     }

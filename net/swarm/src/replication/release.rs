@@ -57,7 +57,9 @@ impl Guarantors {
         let parts = self.of_parts.into_iter().filter(|(part, _)| released.contains(*part));
         let mut shares = BTreeMap::<_, Parts>::new();
         for (share, holders) in parts.chain(self.of_names.map(|holders| (Parts::NONE, holders))) {
-            holders.into_iter().for_each(|holder| *shares.entry(holder).or_default() |= share);
+            for holder in holders {
+                *shares.entry(holder).or_default() |= share;
+            }
         }
         shares
     }
@@ -74,9 +76,10 @@ impl Replication {
             // A cache's copy does not count, so giving it up takes no replica from a swarm that has too few members.
             copies = copies.min(ranking.nodes.len()).max(1);
         }
-        let of = |nodes: &[NodeId]| guarantors(nodes, copies, &own).map(<[NodeId]>::to_vec);
-        let of_parts: Vec<_> = parts.iter().filter_map(|(part, nodes)| Some((*part, of(nodes)?))).collect();
-        let of_names = of(&ranking.nodes);
+        let guarantors_among = |nodes: &[NodeId]| guarantors(nodes, copies, &own).map(<[NodeId]>::to_vec);
+        let of_parts: Vec<_> =
+            parts.iter().filter_map(|(part, nodes)| Some((*part, guarantors_among(nodes)?))).collect();
+        let of_names = guarantors_among(&ranking.nodes);
         let of_names = if of_parts.len() == parts.len() { of_names } else { None };
         Ok(Guarantors { is_spread: !parts.is_empty(), of_parts, of_names })
     }
@@ -121,17 +124,22 @@ impl Replication {
         unused_for: Duration,
     ) -> Result<(), ReplicationError> {
         let guarantors = self.guarantors(repository)?;
-        if self.state.is_leaving() || guarantors.of_names.is_none() && guarantors.of_parts.is_empty() {
+        let keeps_everything = guarantors.of_names.is_none() && guarantors.of_parts.is_empty();
+        if self.state.is_leaving() || keeps_everything {
             return Ok(());
         }
         let mut idle = self.idle_manifests(repository, unused_for)?;
         let mut blobs = BTreeSet::new();
+        // The parts whose blobs are evicted while the manifests stay; `None` if whole images are evicted.
         let mut released = None;
         if guarantors.of_names.is_none() {
             blobs = self.blobs_only_of(repository, &idle)?;
             blobs.retain(|blob| guarantors.of_parts.iter().any(|(part, _)| *part == Parts::of(blob.hex())));
-            let parts = released.insert(Parts::NONE);
-            blobs.iter().for_each(|blob| *parts |= Parts::of(blob.hex()));
+            let mut parts = Parts::NONE;
+            for blob in &blobs {
+                parts |= Parts::of(blob.hex());
+            }
+            released = Some(parts);
         }
         let is_spread = guarantors.is_spread;
         let wanted = guarantors.shares_by_member(released.unwrap_or(Parts::ALL));
@@ -219,7 +227,7 @@ impl Replication {
             clock.sleep(POLL_EVERY).await;
             self.track_changes(false)?;
             if clock.monotonic() < until
-                && self.state.tracker.lock().repositories.values().any(|one| !one.is_settled)
+                && self.state.tracker.lock().repositories.values().any(|tracked| !tracked.is_settled)
             {
                 continue;
             }
@@ -228,9 +236,9 @@ impl Replication {
             let tracker = self.state.tracker.lock();
             let unconfirmed = tracker.repositories.iter().filter(|(_, tracked)| {
                 !tracked.is_exempt
-                    && tracked
-                        .fewest_replicas(&members, tracked.changed, |one| answered.contains_key(&one.node))
-                        == 0
+                    && tracked.fewest_replicas(&members, tracked.changed, |member| {
+                        answered.contains_key(&member.node)
+                    }) == 0
             });
             let unconfirmed: Vec<_> = unconfirmed.collect();
             let Some((_, first)) = unconfirmed.first() else { return Ok(leaving) };

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use dockless_oci::RepositoryName;
 use dockless_peers::compat;
+use dockless_transport::Member;
 
 use super::Replication;
 
@@ -30,11 +31,10 @@ impl Replication {
     pub(super) fn spread_if_large(&self, repository: &RepositoryName) {
         let settings = &self.peers.sharing.settings;
         let usage = self.peers.registry.stored().view().and_then(|view| Ok(view.usage(repository)?));
-        let earlier =
-            || self.peers.discovery.select(|one| (one.connected && !compat::stores_parts(one)).then_some(()));
+        let is_of_earlier_release = |member: &Member| member.connected && !compat::stores_parts(member);
         if settings.copies > 1
             && usage.is_ok_and(|usage| usage.bytes > settings.spread_above)
-            && earlier().is_empty()
+            && self.peers.discovery.select(|member| is_of_earlier_release(member).then_some(())).is_empty()
         {
             self.note_spread(repository);
         }

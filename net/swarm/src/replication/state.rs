@@ -93,7 +93,7 @@ impl ReplicaState {
         self.is_leaving()
             || self.releasing.lock().as_ref().is_some_and(|(name, released)| {
                 name == repository
-                    && released.zip(parts).is_none_or(|(one, other)| one & other != Parts::NONE)
+                    && released.zip(parts).is_none_or(|(released, asked)| released & asked != Parts::NONE)
             })
     }
 }

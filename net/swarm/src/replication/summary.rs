@@ -158,7 +158,9 @@ impl Replication {
         loop {
             let (page, next) =
                 self.peers.registry.stored().view()?.changes(repository, after.as_ref(), BATCH)?;
-            page.iter().for_each(|change| add(&mut sums, &change.name, Some(change), false));
+            for change in &page {
+                add(&mut sums, &change.name, Some(change), false);
+            }
             tokio::task::yield_now().await;
             after = next;
             if after.is_none() {
@@ -183,7 +185,9 @@ impl Replication {
                     is_settled =
                         is_settled && self.peers.registry.replicas().stores_blob(repository, blob).await?;
                 }
-                unsettled.extend((!is_settled).then(|| bucket(&name, count)));
+                if !is_settled {
+                    unsettled.insert(bucket(&name, count));
+                }
             }
             after = page.pop();
             if after.is_none() {

@@ -156,7 +156,9 @@ impl Tracker {
         self.note_change(repository, index, Duration::ZERO);
         let tracked = self.schedule(repository, Duration::ZERO);
         tracked.restamped = index;
-        tracked.replicas.values_mut().for_each(|replica| replica.retry_at = Duration::ZERO);
+        for replica in tracked.replicas.values_mut() {
+            replica.retry_at = Duration::ZERO;
+        }
     }
 
     /// The repositories whose replica holders may change when the `moved` members come or go.
@@ -188,7 +190,9 @@ impl Tracker {
             tracked.refill = Some(Refill { index: tracked.changed, newcomers });
             tracked.is_settled = false;
             for replica in tracked.replicas.values_mut() {
-                (replica.failures, replica.is_refused, replica.retry_at) = (0, false, Duration::ZERO);
+                replica.failures = 0;
+                replica.is_refused = false;
+                replica.retry_at = Duration::ZERO;
             }
         }
     }
@@ -260,14 +264,16 @@ impl Tracked {
         copies: usize,
     ) -> BTreeMap<NodeId, Parts> {
         let is_spread = !placement.parts.is_empty();
-        let whole = (if is_spread { Parts::NONE } else { Parts::ALL }, &placement.ranking.nodes);
-        let shares = std::iter::once(whole).chain(placement.parts.iter().map(|(part, nodes)| (*part, nodes)));
+        // Each share has a ranking. The first is the whole repository, or only its names and manifests if it is spread.
+        let main_share = if is_spread { Parts::NONE } else { Parts::ALL };
+        let shares = std::iter::once((main_share, &placement.ranking.nodes))
+            .chain(placement.parts.iter().map(|(part, nodes)| (*part, nodes)));
         let mut wanted = BTreeMap::<_, Parts>::new();
-        let mut own = Parts::NONE;
-        let mut moving = Parts::NONE;
+        let mut own_parts = Parts::NONE;
+        let mut moving_parts = Parts::NONE;
         let mut is_full = true;
         let mut is_waiting = false;
-        let mut is_within = true;
+        let mut is_within_window = true;
         let mut is_refilled = true;
         for (share, ranking) in shares {
             let mut awaits_newcomer = false;
@@ -280,7 +286,7 @@ impl Tracked {
                 }
                 if let Some(refill) = &self.refill
                     && !replica.is_refused
-                    && !confirmation.is_some_and(|one| one.covers(member, refill.index))
+                    && !confirmation.is_some_and(|confirmation| confirmation.covers(member, refill.index))
                 {
                     awaits_newcomer |= refill.newcomers.contains(node);
                     is_refilled &= !member.is_reachable() || replica.failures >= REFILL_FAILURES_MAX;
@@ -289,7 +295,7 @@ impl Tracked {
                     return CopyState::Unavailable;
                 }
                 if confirmation.is_none() {
-                    moving |= share;
+                    moving_parts |= share;
                 }
                 CopyState::Awaited
             });
@@ -297,31 +303,37 @@ impl Tracked {
             if awaits_newcomer && (!plan.is_full || plan.is_waiting) {
                 is_refilled = false;
             }
-            plan.chosen.iter().for_each(|node| *wanted.entry(*node).or_default() |= share);
-            if share == whole.0 {
+            for node in &plan.chosen {
+                *wanted.entry(*node).or_default() |= share;
+            }
+            if share == main_share {
                 self.is_holder = plan.is_replica_holder;
             } else if plan.is_replica_holder {
-                own |= share;
+                own_parts |= share;
             }
             is_full &= plan.is_full;
             is_waiting |= plan.is_waiting;
-            is_within &= plan.chosen.len() < WINDOW;
+            is_within_window &= plan.chosen.len() < WINDOW;
         }
         if is_spread {
-            self.own_parts = Some(own);
+            self.own_parts = Some(own_parts);
             // A part stays current on its earlier replica holders until the new ones have it, so that pushes need not
             // wait for that.
             for (node, replica) in &self.replicas {
-                let kept = replica.confirmation.as_ref().map_or(Parts::NONE, Confirmation::parts) & moving;
+                let kept =
+                    replica.confirmation.as_ref().map_or(Parts::NONE, Confirmation::parts) & moving_parts;
                 if kept != Parts::NONE {
                     *wanted.entry(*node).or_default() |= kept;
                 }
             }
         }
-        self.refill.take_if(|_| is_refilled);
+        if is_refilled {
+            self.refill = None;
+        }
         self.is_handed_over = is_full && !self.is_holder && !is_waiting;
-        (self.is_settled, self.writer) = (!is_waiting, placement.writer);
-        self.reach = (is_full && is_within).then_some((key, placement.ranking.horizon));
+        self.is_settled = !is_waiting;
+        self.writer = placement.writer;
+        self.reach = (is_full && is_within_window).then_some((key, placement.ranking.horizon));
         wanted
     }
 }

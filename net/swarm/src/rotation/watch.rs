@@ -83,7 +83,8 @@ impl SecretWatch {
     /// The member that says that this node is excluded, unless this node is still connected to any member.
     pub(crate) fn excluded_by(&self) -> Option<Member> {
         let member = self.peers.member(&(*self.excluded_by.lock())?);
-        self.peers.discovery.select(|one| one.connected.then_some(())).is_empty().then_some(member)
+        let is_alone = self.peers.discovery.select(|other| other.connected.then_some(())).is_empty();
+        is_alone.then_some(member)
     }
 
     /// Asks with back-off until an answer needs action. The back-off is reset when the set of lost members changes.
@@ -92,7 +93,8 @@ impl SecretWatch {
         let discovery = &self.peers.discovery;
         let situation = || {
             let lost = discovery.select(|member| (!member.is_reachable()).then_some(member.node));
-            (BTreeSet::from_iter(lost), discovery.select(|member| member.connected.then_some(())).is_empty())
+            let is_alone = discovery.select(|member| member.connected.then_some(())).is_empty();
+            (BTreeSet::from_iter(lost), is_alone)
         };
         let mut backoff = BACKOFF;
         let mut round = 0;
@@ -120,10 +122,11 @@ impl SecretWatch {
         let (connected, mut lost): (Vec<Member>, Vec<Member>) = members.partition(|member| member.connected);
         lost.retain(|member| is_starting || !member.idle);
         lost.sort_by_key(|member| std::cmp::Reverse(member.seen_ms));
-        let first = (round * ASKED_MAX).checked_rem(lost.len()).unwrap_or(0);
-        lost.rotate_left(first);
-        let asked =
-            lost.iter().take(ASKED_MAX).chain(round.checked_rem(connected.len()).map(|at| &connected[at]));
+        // Each round asks other members.
+        let start = (round * ASKED_MAX).checked_rem(lost.len()).unwrap_or(0);
+        lost.rotate_left(start);
+        let connected_in_turn = round.checked_rem(connected.len()).map(|turn| &connected[turn]);
+        let asked = lost.iter().take(ASKED_MAX).chain(connected_in_turn);
         let mut asking: FuturesUnordered<_> =
             asked.map(|member| discovery.ask_about_secret(member)).collect();
         let mut reports = Vec::new();
@@ -142,7 +145,10 @@ impl SecretWatch {
                     tracing::warn!(%error, "cannot tell whether the secret of the swarm was replaced")
                 }
             }
-            self.is_confirmed.send_if_modified(|is_confirmed| !std::mem::replace(is_confirmed, true));
+            self.is_confirmed.send_if_modified(|is_confirmed| {
+                let was_confirmed = std::mem::replace(is_confirmed, true);
+                !was_confirmed
+            });
         }
         None
     }
@@ -170,9 +176,10 @@ impl SecretWatch {
             (!own.excludes(&report.node)).then_some((report, note, at_ms))
         };
         let mut reports: Vec<(SecretReport, Note, u64)> = reports.into_iter().filter_map(read).collect();
-        let all: Vec<_> = reports.iter().map(|(_, note, _)| note.generation.clone()).collect();
+        let generations: Vec<_> = reports.iter().map(|(_, note, _)| note.generation.clone()).collect();
         reports.sort_by_cached_key(|(report, ..)| {
-            (all.iter().filter(|other| other.excludes(&report.node)).count(), report.successor.is_empty())
+            let exclusions = generations.iter().filter(|other| other.excludes(&report.node)).count();
+            (exclusions, report.successor.is_empty())
         });
         for (report, note, at_ms) in reports {
             let token = match report.successor.parse::<Token>() {

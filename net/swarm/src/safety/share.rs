@@ -81,7 +81,7 @@ impl Safety {
             is_planned.load(Ordering::SeqCst)
         });
         let members =
-            self.peers.connected().into_iter().filter(|one| !one.is_cache && self.peers.answers(one));
+            self.peers.connected().into_iter().filter(|other| !other.is_cache && self.peers.answers(other));
         let (pending, example) = self.replication.refilling(member);
         Response::json(&ShareProgress {
             pending: is_planned.then_some(pending),
@@ -119,12 +119,13 @@ impl Safety {
         let mut pending = 0;
         let mut expected = 0;
         let mut is_known = !is_interrupted;
-        let mut named = None;
+        let mut first_example = None;
         for answer in join_all(members.iter().map(ask)).await {
             match answer {
                 Ok(Some(ShareProgress { pending: Some(count), example, members })) => {
-                    named = named.or(example);
-                    (pending, expected) = (pending.max(count), expected.max(members));
+                    first_example = first_example.or(example);
+                    pending = pending.max(count);
+                    expected = expected.max(members);
                 }
                 Ok(None) => {
                     is_known &= has_settled && self.replication.without_offers_for() > OFFERS_ENDED_AFTER
@@ -133,10 +134,13 @@ impl Safety {
             }
         }
         if pending > 0 {
-            return Share::Arriving(pending, named.map(|text| text.replace(char::is_control, " ")));
+            return Share::Arriving(pending, first_example.map(|text| text.replace(char::is_control, " ")));
+        }
+        if !is_known {
+            return Share::Unknown;
         }
         // Members that this node never reaches, or whose accounts it cannot get, must not keep it unready for ever.
-        if !is_known || !has_settled && !self.has_met_all(&members, expected).await {
+        if !has_settled && !self.has_met_all(&members, expected).await {
             return Share::Unknown;
         }
         // Check the layers here too: members of earlier releases report that they are done when they give up.
@@ -149,10 +153,14 @@ impl Safety {
 
     /// Whether this node knows as many storage members as the others, and has their accounts, on which its share depends.
     async fn has_met_all(&self, members: &[Member], expected: usize) -> bool {
-        let sharers = members.iter().filter(|one| self.peers.sharing.shares_accounts && one.shares_accounts);
-        let sharers = BTreeSet::from_iter(sharers.map(|one| one.node));
-        members.iter().filter(|one| !one.is_cache).count() >= expected.min(ASKED_MAX)
-            && self.heartbeats.call(sharers.clone()).await.into_values().filter(|has_same| *has_same).count()
-                == sharers.len()
+        let sharers =
+            members.iter().filter(|member| self.peers.sharing.shares_accounts && member.shares_accounts);
+        let sharers = BTreeSet::from_iter(sharers.map(|member| member.node));
+        let storage_members = members.iter().filter(|member| !member.is_cache).count();
+        if storage_members < expected.min(ASKED_MAX) {
+            return false;
+        }
+        let answers = self.heartbeats.call(sharers.clone()).await;
+        answers.into_values().filter(|has_same_accounts| *has_same_accounts).count() == sharers.len()
     }
 }

@@ -36,7 +36,8 @@ impl Swarm {
         let peers = &running.peers;
         let has_accounts = running.peers.sharing.has_accounts();
         let mut own = Member::new(peers.discovery.id());
-        (own.name, own.addresses) = (self.connection.settings.name.clone(), peers.discovery.addresses());
+        own.name.clone_from(&self.connection.settings.name);
+        own.addresses = peers.discovery.addresses();
         let mut others = peers.discovery.members();
         others.retain(|other| !other.is_cache && other.accounts == has_accounts);
         others

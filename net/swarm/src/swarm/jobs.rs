@@ -27,7 +27,10 @@ impl JobPeers for Swarm {
             return self.connection.is_reconnecting().then_some(reconnecting);
         };
         // Guests do no work for each other.
-        let mut workers = running.peers.guest.is_none().then(|| running.jobs.workers())?;
+        if running.peers.guest.is_some() {
+            return None;
+        }
+        let mut workers = running.jobs.workers();
         // An excluded machine is never settled. Otherwise it would take over all jobs, and send its outdated tags to
         // other registries.
         workers.is_settled &= running.secrets.excluded_by().is_none();

@@ -17,24 +17,25 @@ use crate::connection::Running;
 
 impl Swarm {
     /// The running parts of this node, if it is in a swarm and shares the repository.
-    pub(crate) fn about(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
+    pub(crate) fn running_for(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
         self.connection.running().filter(|running| running.peers.sharing.is_shared(repository))
     }
 
     async fn on_change(&self, repository: &RepositoryName, is_push: bool) -> Result<Copies, NamesError> {
         let required = self.connection.settings.required_copies();
         let Some(running) = self.connection.running() else {
-            return match (self.connection.is_reconnecting(), required > 1) {
-                (true, true) => Err(NamesError::Reconnecting),
-                (false, true) if !self.connection.is_in_cluster() => Err(NamesError::NoSwarm(required)),
-                (true, false)
-                    if self.connection.settings.acknowledge.is_none()
-                        && self.connection.settings.copies > 1 =>
-                {
-                    Ok(Copies::OnlyHere)
+            let settings = &self.connection.settings;
+            if self.connection.is_reconnecting() {
+                if required > 1 {
+                    return Err(NamesError::Reconnecting);
                 }
-                _ => Ok(Copies::Enough),
-            };
+                if settings.acknowledge.is_none() && settings.copies > 1 {
+                    return Ok(Copies::OnlyHere);
+                }
+            } else if required > 1 && !self.connection.is_in_cluster() {
+                return Err(NamesError::NoSwarm(required));
+            }
+            return Ok(Copies::Enough);
         };
         let clock = &running.peers.runtime.clock;
         running.peers.stamps.note(clock.unix_ms());
@@ -76,7 +77,7 @@ impl Names for Swarm {
         repository: &RepositoryName,
         names: &[Reference],
     ) -> Result<(), NamesError> {
-        let Some(running) = self.about(repository) else { return Ok(()) };
+        let Some(running) = self.running_for(repository) else { return Ok(()) };
         if running.locator.replicas().is_leaving() {
             return Err(NamesError::Leaving);
         }
@@ -175,12 +176,12 @@ impl Names for Swarm {
     }
 
     async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId> {
-        let Some(running) = self.about(repository) else { return Vec::new() };
+        let Some(running) = self.running_for(repository) else { return Vec::new() };
         running.locator.replica_holders(repository).await
     }
 
     fn leaves_retention_to_others(&self, repository: &RepositoryName) -> bool {
-        self.about(repository).is_some_and(|running| running.peers.is_cache())
+        self.running_for(repository).is_some_and(|running| running.peers.is_cache())
     }
 
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId> {
@@ -188,7 +189,7 @@ impl Names for Swarm {
     }
 
     async fn latest_build(&self, repository: &RepositoryName, tag: &Tag) -> Result<LatestBuild, Error> {
-        let Some(running) = self.about(repository) else { return Ok(LatestBuild::None) };
+        let Some(running) = self.running_for(repository) else { return Ok(LatestBuild::None) };
         running.builds.latest(repository, tag).await
     }
 
@@ -197,7 +198,7 @@ impl Names for Swarm {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<(), NamesError> {
-        let Some(running) = self.about(repository) else { return Ok(()) };
+        let Some(running) = self.running_for(repository) else { return Ok(()) };
         running.names.gather_referrers(repository, subject).await
     }
 }

@@ -108,24 +108,19 @@ impl Swarm {
             shortage.map(|(count, first)| UNDER_REPLICATED.with(format_args!("{count}, such as {first}"))),
         );
         let mut lost = peers.lost_members();
-        lost.extend(
-            peers
-                .statuses
-                .silent()
-                .into_iter()
-                .filter(|node| peers.member(node).connected)
-                .map(|node| (node, 0)),
-        );
+        for node in peers.statuses.silent() {
+            if peers.member(&node).connected {
+                lost.push((node, 0));
+            }
+        }
         if !lost.is_empty() {
             let names: Vec<_> =
                 lost.iter().take(NAMED_MAX).map(|(node, _)| label(&peers.member(node))).collect();
             let more = if lost.len() > NAMED_MAX { " and more" } else { "" };
             problems.push(LOST.with(format_args!("{}{more}", names.join(", "))));
         }
-        if peers.discovery.select(|_| Some(())).is_empty()
-            && peers.discovery.expects_members()
-            && !peers.is_only_member()
-        {
+        let knows_no_member = peers.discovery.select(|_| Some(())).is_empty();
+        if knows_no_member && peers.discovery.expects_members() && !peers.is_only_member() {
             problems.push(UNREACHED.with("no address of its token or of `swarm.bootstrap` answers"));
         }
         let first = peers

@@ -30,22 +30,7 @@ impl Swarm {
                 return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node has a new secret now");
             }
             if request.path == "rotate" && request.method == Method::POST {
-                let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
-                if self
-                    .connection
-                    .running()
-                    .is_some_and(|running| is_overdue(&running.peers, node, &rotation))
-                {
-                    return Response::json(&false);
-                }
-                let swarm = self.clone();
-                let sender = *node;
-                self.connection.runtime.spawn("new secret of the swarm", async move {
-                if let Err(error) = swarm.rotator.follow(sender, rotation, ROTATION_DELAY).await {
-                    tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
-                }
-            });
-                return Response::json(&true);
+                return self.on_rotation(node, &request);
             }
             let Some(running) = self.connection.running() else {
                 return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is in no swarm now");
@@ -88,6 +73,22 @@ impl Swarm {
         })
     }
 
+    /// Handles `POST /peer/v1/rotate`. The response says whether this node takes the rotation.
+    fn on_rotation(self: &Arc<Self>, node: &NodeId, request: &Request) -> Response {
+        let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
+        if self.connection.running().is_some_and(|running| is_overdue(&running.peers, node, &rotation)) {
+            return Response::json(&false);
+        }
+        let swarm = self.clone();
+        let sender = *node;
+        self.connection.runtime.spawn("new secret of the swarm", async move {
+            if let Err(error) = swarm.rotator.follow(sender, rotation, ROTATION_DELAY).await {
+                tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
+            }
+        });
+        Response::json(&true)
+    }
+
     /// Whether another member may read a repository.
     #[must_use]
     pub fn may_read(&self, node: &NodeId, repository: &RepositoryName) -> bool {
@@ -105,13 +106,15 @@ impl Running {
         node: &NodeId,
         request: &Request,
     ) -> Result<Response, Error> {
-        let reading = request.method == Method::GET || request.method == Method::HEAD;
+        let is_read = request.method == Method::GET || request.method == Method::HEAD;
+        let is_post = request.method == Method::POST;
         if let Some(repository) = request.repository() {
             self.peers.registry.check_visibility(&repository, None).await;
         }
+        // The repository of the request, if the member may read it.
         let readable = request.repository().filter(|name| self.peers.sharing.may_read(member, name));
         match request.path.as_str() {
-            "changes" if reading => match readable {
+            "changes" if is_read => match readable {
                 Some(repository) => {
                     Box::pin(self.names.compare_before_answering(&repository)).await;
                     let buckets = request.get("buckets").and_then(Differences::parse);
@@ -121,7 +124,7 @@ impl Running {
                 }
                 None => Err(Error::NameUnknown),
             },
-            "manifests" if reading => match readable {
+            "manifests" if is_read => match readable {
                 Some(repository) => {
                     let view = self.peers.registry.stored().view()?;
                     let is_offered = |digest: &Digest| {
@@ -132,7 +135,7 @@ impl Running {
                 }
                 None => Err(Error::NameUnknown),
             },
-            "linked" if reading => {
+            "linked" if is_read => {
                 let blobs = self
                     .peers
                     .registry
@@ -145,25 +148,25 @@ impl Running {
                 }))
             }
             "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
-            "leftovers" if reading && member.is_some() => self.leftovers.on_request(request),
-            "links" if reading => self.names.on_links_request(member, request).await,
-            "deletions" if request.method == Method::POST => {
+            "leftovers" if is_read && member.is_some() => self.leftovers.on_request(request),
+            "links" if is_read => self.names.on_links_request(member, request).await,
+            "deletions" if is_post => {
                 self.names.on_deletions(node, &readable.ok_or(Error::NameUnknown)?, &request.body).await
             }
-            "engine-tags" if reading => match readable {
+            "engine-tags" if is_read => match readable {
                 Some(repository) => self.engine_tags(&repository).await,
                 None => Err(Error::NameUnknown),
             },
-            "builds" if reading => {
+            "builds" if is_read => {
                 self.builds.on_request(&readable.ok_or(Error::NameUnknown)?, request).await
             }
-            "upstream-manifest" if reading => {
+            "upstream-manifest" if is_read => {
                 Box::pin(
                     self.downloader.answer_upstream_manifest(&readable.ok_or(Error::NameUnknown)?, request),
                 )
                 .await
             }
-            "holds" if reading => match readable {
+            "holds" if is_read => match readable {
                 Some(repository)
                     if !self.peers.registry.stored().view()?.manifests(&repository, None, 1)?.is_empty() =>
                 {
@@ -171,68 +174,52 @@ impl Running {
                 }
                 _ => Ok(Response::unknown()),
             },
-            path if reading && path.starts_with("has/") => match Reference::parse(&path["has/".len()..]) {
+            path if is_read && path.starts_with("has/") => match Reference::parse(&path["has/".len()..]) {
                 Ok(name) if self.peers.sharing.has(member, &name)? => Ok(Response::json(&true)),
                 _ => Ok(Response::unknown()),
             },
-            "share" if reading => Ok(self.safety.on_share_request(member, request)),
-            "progress" if reading => self.answer_progress(member, request),
-            "repositories" if reading => self.shared_repositories(member, request).await,
-            "copies" if request.method == Method::POST => {
-                Ok(self.replication.on_copy_request(*node, &request.body).await)
-            }
-            "replicas" if request.method == Method::POST => {
-                Ok(self.replication.on_offer(*node, &request.body).await)
-            }
+            "share" if is_read => Ok(self.safety.on_share_request(member, request)),
+            "progress" if is_read => self.answer_progress(member, request),
+            "repositories" if is_read => self.shared_repositories(member, request).await,
+            "copies" if is_post => Ok(self.replication.on_copy_request(*node, &request.body).await),
+            "replicas" if is_post => Ok(self.replication.on_offer(*node, &request.body).await),
             // Unlike a pull, this does not count as a use of the manifest.
-            "manifest" if reading => {
+            "manifest" if is_read => {
                 let digest = request.get("digest").and_then(|digest| Digest::parse(digest).ok());
                 let (repository, digest) = readable.zip(digest).ok_or(Error::ManifestUnknown)?;
                 let record = self.peers.registry.stored().view()?.manifest_record(&repository, &digest)?;
                 Ok(Response::Json(StatusCode::OK, record.ok_or(Error::ManifestUnknown)?.bytes.to_vec()))
             }
-            "heartbeat" if request.method == Method::POST => {
-                Ok(match serde_json::from_slice(&request.body) {
-                    Ok(heartbeat) => Response::json(&self.heartbeats.on_heartbeat(node, &heartbeat)),
-                    Err(_) => Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid heartbeat"),
-                })
-            }
-            "layer-part" if request.method == Method::POST => {
-                self.downloader.answer_layer_part(member, &request.body).await
-            }
-            "delta-sender" if request.method == Method::POST => {
-                self.downloader.answer_delta_sender(member, &request.body)
-            }
-            "summary" if request.method == Method::POST => {
-                Ok(self.replication.on_summary(*node, &request.body).await)
-            }
-            "directory" if request.method == Method::POST => {
+            "heartbeat" if is_post => Ok(match serde_json::from_slice(&request.body) {
+                Ok(heartbeat) => Response::json(&self.heartbeats.on_heartbeat(node, &heartbeat)),
+                Err(_) => Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid heartbeat"),
+            }),
+            "layer-part" if is_post => self.downloader.answer_layer_part(member, &request.body).await,
+            "delta-sender" if is_post => self.downloader.answer_delta_sender(member, &request.body),
+            "summary" if is_post => Ok(self.replication.on_summary(*node, &request.body).await),
+            "directory" if is_post => {
                 let claims = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
                 self.locator.inherit_claims(member, claims);
                 Ok(Response::json(&true))
             }
-            "jobs" | "job" | "query" if request.method == Method::POST => {
-                Ok(self.jobs.answer(member, readable, request).await)
-            }
-            "leave" if request.method == Method::POST => {
+            "jobs" | "job" | "query" if is_post => Ok(self.jobs.answer(member, readable, request).await),
+            "leave" if is_post => {
                 self.peers.note_departure(*node);
                 Ok(Response::json(&true))
             }
-            "departures" if request.method == Method::POST => {
+            "departures" if is_post => {
                 let departed = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
                 self.peers.merge_departures(&departed);
                 Ok(Response::json(&true))
             }
-            "ticket" if request.method == Method::POST => {
+            "ticket" if is_post => {
                 let asked = serde_json::from_slice::<TicketRequest>(&request.body).ok();
                 let asked = asked.filter(|asked| self.peers.sharing.may_read(member, &asked.repository));
                 let ticket = asked.and_then(|asked| self.pieces.queues.answer(*node, &asked.repository));
                 Ok(ticket.map_or_else(Response::unknown, |ticket| Response::json(&ticket)))
             }
-            "fetcher" if request.method == Method::POST => {
-                Ok(self.pieces.election.on_request(*node, request))
-            }
-            "fetch" if request.method == Method::POST => {
+            "fetcher" if is_post => Ok(self.pieces.election.on_request(*node, request)),
+            "fetch" if is_post => {
                 let context = serde_json::from_slice::<FetchRequest>(&request.body).ok();
                 let context =
                     context.filter(|context| self.peers.sharing.may_read(member, &context.repository));
@@ -242,7 +229,7 @@ impl Running {
                 };
                 Ok(if begun { Response::json(&true) } else { Response::unknown() })
             }
-            path if reading => match path.strip_prefix("blobs/").and_then(|text| Digest::parse(text).ok()) {
+            path if is_read => match path.strip_prefix("blobs/").and_then(|text| Digest::parse(text).ok()) {
                 Some(digest) => self.blob(member, readable, digest, request).await,
                 None => Ok(Response::unknown()),
             },

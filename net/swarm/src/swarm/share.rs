@@ -57,10 +57,13 @@ impl Swarm {
         let has_images = peers.sharing.pushed_here().is_ok_and(|names| !names.is_empty());
         let has_searched =
             peers.joined_at.is_none_or(|at| self.connection.runtime.clock.monotonic() > at + FIRST_AFTER);
-        match peers.is_only_member() {
-            true if has_images => Share::Complete,
-            false if !has_searched => Share::Unknown,
-            _ => Share::Unreached,
+        let is_only_member = peers.is_only_member();
+        if is_only_member && has_images {
+            Share::Complete
+        } else if !is_only_member && !has_searched {
+            Share::Unknown
+        } else {
+            Share::Unreached
         }
     }
 }

@@ -201,9 +201,10 @@ impl Swarm {
         let settings = &peers.sharing.settings;
         let census = running.safety.measure().await?;
         // A deleted repository is not listed for as long as the swarm is too small.
-        let wanted = |one: &UnderReplicated| if one.is_deletion { census.wanted } else { settings.copies };
-        let short = census.short.iter().filter(|one| one.replicas.answering < wanted(one));
-        let (too_few, away): (Vec<_>, Vec<_>) = short.partition(|one| one.replicas.whole < wanted(one));
+        let wanted =
+            |entry: &UnderReplicated| if entry.is_deletion { census.wanted } else { settings.copies };
+        let short = census.short.iter().filter(|entry| entry.replicas.answering < wanted(entry));
+        let (too_few, away): (Vec<_>, Vec<_>) = short.partition(|entry| entry.replicas.whole < wanted(entry));
         let join = self.connection.joining.join.record().clone();
         let is_join_recent = self.connection.runtime.clock.unix_ms() < join.joined_ms + REPLACED_SHOWN_FOR_MS;
         let too_few_copies = too_few.len();
@@ -259,9 +260,9 @@ fn read<O: Typed>(body: &[u8]) -> Result<O::Body, Refused> {
     serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(Refused::Body)
 }
 
-fn replica_count(one: &UnderReplicated) -> ReplicaCount {
-    let problem = one.problem.clone().or_else(|| one.is_deletion.then(|| "a deletion".to_owned()));
-    ReplicaCount { name: one.repository.clone(), copies: one.replicas.whole, problem }
+fn replica_count(entry: &UnderReplicated) -> ReplicaCount {
+    let problem = entry.problem.clone().or_else(|| entry.is_deletion.then(|| "a deletion".to_owned()));
+    ReplicaCount { name: entry.repository.clone(), copies: entry.replicas.whole, problem }
 }
 
 fn name_conflict(conflict: dockless_registry::access::merge::NameConflict) -> NameConflict {
@@ -298,8 +299,10 @@ fn member(member: &Member) -> SwarmMember {
 
 impl Running {
     fn known_members(&self) -> Vec<SwarmMember> {
-        let shown =
-            |one: &Member| SwarmMember { connected: one.connected && self.peers.answers(one), ..member(one) };
+        let shown = |known: &Member| SwarmMember {
+            connected: known.connected && self.peers.answers(known),
+            ..member(known)
+        };
         self.peers.discovery.members().iter().map(shown).collect()
     }
 
@@ -316,7 +319,10 @@ impl Running {
             1 => self.locator.has_replica(repository),
             _ => replicas.role_in(repository).is_holder && !replicas.is_spread(repository),
         };
-        if peers.registry.is_mirrored(repository) || is_stored && !peers.sharing.is_shared(repository) {
+        if peers.registry.is_mirrored(repository) {
+            return Ok(true);
+        }
+        if is_stored && !peers.sharing.is_shared(repository) {
             return Ok(true);
         }
         let is_arriving = !replicas.senders(repository).is_empty() || peers.join.record().is_filling;
@@ -328,17 +334,17 @@ impl Running {
 
     /// The members that have a manifest or blob with this digest, including this node.
     async fn providers_of_digest(&self, digest: &Digest) -> Providers {
-        let own = self.peers.registry.stored().view().ok().is_some_and(|view| {
+        let is_here = self.peers.registry.stored().view().ok().is_some_and(|view| {
             view.blob_holders(digest, None, 1).is_ok_and(|holders| !holders.is_empty())
                 || view.manifest_holders(digest, 1).is_ok_and(|holders| !holders.is_empty())
         });
         // Members announce repositories, not digests, so all reachable members are asked.
-        self.providers(own, &self.peers.connected(), &format!("/peer/v1/has/{digest}")).await
+        self.providers(is_here, &self.peers.connected(), &format!("/peer/v1/has/{digest}")).await
     }
 
     /// The members that have content of a repository.
     async fn providers_of_repository(&self, repository: &RepositoryName) -> Providers {
-        let own = self.peers.registry.stored().view().ok().is_some_and(|view| {
+        let is_here = self.peers.registry.stored().view().ok().is_some_and(|view| {
             view.manifests(repository, None, 1).is_ok_and(|manifests| !manifests.is_empty())
         });
         let mut holders = self.locator.holders(repository).await;
@@ -346,21 +352,21 @@ impl Running {
         let mut others = self.peers.connected();
         others.retain(|other| other.connected && holders.iter().all(|holder| holder.node != other.node));
         holders.extend(others);
-        self.providers(own, &holders, &format!("/peer/v1/holds?repository={repository}")).await
+        self.providers(is_here, &holders, &format!("/peer/v1/holds?repository={repository}")).await
     }
 
-    async fn providers(&self, own: bool, members: &[Member], path: &str) -> Providers {
+    async fn providers(&self, is_here: bool, members: &[Member], path: &str) -> Providers {
         let mut providers = Vec::new();
-        if own {
+        if is_here {
             let name = self.peers.sharing.settings.name.clone();
             providers.push(Provider::Node { id: self.peers.discovery.id().to_string(), name, own: true });
         }
         let limit = std::time::Duration::from_secs(2);
         let asking = members.iter().map(|member| self.peers.client.get(&member.node, path, limit));
         let answers = futures_util::future::join_all(asking).await;
-        for (one, answer) in members.iter().zip(answers) {
+        for (asked, answer) in members.iter().zip(answers) {
             if matches!(answer, Ok(Some(_))) {
-                providers.push(Provider::Member(member(&self.peers.member(&one.node))));
+                providers.push(Provider::Member(member(&self.peers.member(&asked.node))));
             }
         }
         Providers { providers }

@@ -32,9 +32,9 @@ impl Swarm {
         if running.peers.is_only_member() {
             return;
         }
-        let mut left = match running.peers.until_stopped(running.safety.hand_over()).await {
-            Some(Ok(left)) if left.is_empty() => return,
-            Some(Ok(left)) => left,
+        let mut unconfirmed = match running.peers.until_stopped(running.safety.hand_over()).await {
+            Some(Ok(unconfirmed)) if unconfirmed.is_empty() => return,
+            Some(Ok(unconfirmed)) => unconfirmed,
             Some(Err(error)) => {
                 return tracing::warn!(%error, "cannot tell whether other members have all images");
             }
@@ -42,11 +42,11 @@ impl Swarm {
                 return tracing::warn!("the node reconnected, so other members may lack some of its images");
             }
         };
-        let count = left.len();
-        tracing::warn!(count, first = %left[0], "no other member has confirmed these repositories as they are here; start this node again to copy them");
-        left.truncate(NAMED_MAX);
+        let count = unconfirmed.len();
+        tracing::warn!(count, first = %unconfirmed[0], "no other member has confirmed these repositories as they are here; start this node again to copy them");
+        unconfirmed.truncate(NAMED_MAX);
         // Ignore a failure: the warning above is in the log.
-        let _ = self.connection.state.save(LEFT_BEHIND_FILE, &(count, left)).await;
+        let _ = self.connection.state.save(LEFT_BEHIND_FILE, &(count, unconfirmed)).await;
     }
 
     pub(crate) async fn safety(&self) -> Result<SwarmSafety, SwarmError> {
@@ -55,10 +55,12 @@ impl Swarm {
         let sharing = &running.peers.sharing;
         let waiting = Vec::from_iter(census.relying_on_this_node());
         let is_unreplicated = |name: &RepositoryName| {
-            sharing.is_withheld_as_private(name)
-                || self.connection.settings.copies == 1
-                    && !running.peers.is_cache()
-                    && running.locator.has_replica(name)
+            if sharing.is_withheld_as_private(name) {
+                return true;
+            }
+            self.connection.settings.copies == 1
+                && !running.peers.is_cache()
+                && running.locator.has_replica(name)
         };
         let (unreplicated, unshared): (Vec<_>, Vec<_>) = sharing
             .pushed_here()?
@@ -77,11 +79,11 @@ impl Swarm {
     }
 }
 
-fn on_other_members(one: &UnderReplicated) -> ReplicaCount {
+fn on_other_members(entry: &UnderReplicated) -> ReplicaCount {
     ReplicaCount {
-        name: one.repository.clone(),
-        copies: one.replicas.others_answering,
-        problem: one.problem.clone(),
+        name: entry.repository.clone(),
+        copies: entry.replicas.others_answering,
+        problem: entry.problem.clone(),
     }
 }
 
