@@ -43,9 +43,9 @@ const STAMP_LEAD_MS_MAX: u64 = 100;
 const SWEEP_EVERY: Duration = Duration::from_secs(6 * 3600);
 
 /// How long after a change its author is waited for: on the node that made it, and in a cluster.
-const NOTED_WITHIN: Duration = Duration::from_millis(100);
+const RECORDED_WITHIN: Duration = Duration::from_millis(100);
 const REPLICATED_WITHIN: Duration = Duration::from_millis(600);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// What is known about the origin of a change.
 #[derive(Default)]
@@ -97,7 +97,7 @@ impl Authors {
                 digest: Some(digest),
             };
             let found = self.latest(tags.into_iter().map(change).collect()).await?;
-            Ok(found.into_iter().map(|latest| Some(latest?.1)).collect())
+            Ok(found.into_iter().map(|latest| latest.map(|(_, user)| user)).collect())
         })
     }
 
@@ -139,7 +139,7 @@ impl Authors {
     ) -> Result<Vec<Option<String>>, Error> {
         let wanted = Vec::from_iter(commands.iter().flat_map(Wanted::of_command));
         let found = self.find(&wanted).await?;
-        Ok(wanted.iter().map(|one| Some(one.pick(&found)?.1.clone())).collect())
+        Ok(wanted.iter().map(|change| change.entry_in(&found).map(|(_, user)| user.clone())).collect())
     }
 
     /// The author of the change with this number in a command. If the command was applied just now, waits briefly for
@@ -150,32 +150,37 @@ impl Authors {
         let Some(wanted) = wanted else { return Ok(Author::default()) };
         let is_cluster = self.holders.jobs.workers().topology == Topology::Cluster;
         let age = Duration::from_millis(clock.unix_ms().saturating_sub(command.time_ms.unwrap_or(0)));
-        let until =
-            clock.monotonic() + if is_cluster { REPLICATED_WITHIN } else { NOTED_WITHIN }.saturating_sub(age);
+        let wait_max = if is_cluster { REPLICATED_WITHIN } else { RECORDED_WITHIN };
+        let until = clock.monotonic() + wait_max.saturating_sub(age);
+        let is_of_other_member = wanted.member.is_some();
         loop {
-            let request = if wanted.member.is_none() {
-                self.local.unsaved_authors.request(command.index)
-            } else {
-                None
-            };
+            let request =
+                if is_of_other_member { None } else { self.local.unsaved_authors.request(command.index) };
             let found = self.find(std::slice::from_ref(&wanted)).await?;
-            let user = wanted.pick(&found).map(|(_, user)| user.clone());
-            if user.is_some() || request.is_some() || wanted.member.is_some() || clock.monotonic() >= until {
+            let user = wanted.entry_in(&found).map(|(_, user)| user.clone());
+            let is_found = user.is_some() || request.is_some();
+            if is_found || is_of_other_member || clock.monotonic() >= until {
                 return Ok(Author { user, request });
             }
-            clock.sleep(LOOK_EVERY).await;
+            clock.sleep(POLL_EVERY).await;
         }
     }
 
+    /// The time and the user of the latest occurrence of each change.
     async fn latest(&self, changes: Vec<ImageChange>) -> Result<Vec<Option<(u64, String)>>, Error> {
         let mut wanted = Vec::new();
         {
             let view = self.local.view()?;
-            let own = view.member()?.map(|member| member.node);
+            let this_node = view.member()?.map(|member| member.node);
             for change in &changes {
-                let name = if own.is_some() { change.tag.clone().map(Reference::Tag) } else { None };
-                let last = name.map(|name| view.change(&change.repository, &name)).transpose()?.flatten();
-                let member = last.map(|last| last.stamp.node).filter(|node| Some(*node) != own);
+                // In a swarm, the last change of a tag names the member that knows the user.
+                let last_change = match &change.tag {
+                    Some(tag) if this_node.is_some() => {
+                        view.change(&change.repository, &Reference::Tag(tag.clone()))?
+                    }
+                    _ => None,
+                };
+                let member = last_change.map(|last| last.stamp.node).filter(|node| Some(*node) != this_node);
                 wanted.push(Wanted {
                     key: Key::of(change),
                     at_ms: None,
@@ -184,14 +189,14 @@ impl Authors {
             }
         }
         let found = self.find(&wanted).await?;
-        Ok(wanted.iter().map(|one| one.pick(&found).cloned()).collect())
+        Ok(wanted.iter().map(|change| change.entry_in(&found).cloned()).collect())
     }
 
     /// Reads the entries that this node has. In a swarm, asks other members for the missing ones.
     async fn find(&self, wanted: &[Wanted]) -> Result<BTreeMap<Key, Entries>, Error> {
-        let mut found = self.read(wanted.iter().map(|one| one.key.clone()).collect()).await?;
+        let mut found = self.read(wanted.iter().map(|change| change.key.clone()).collect()).await?;
         if self.local.view()?.member()?.is_some_and(|member| member.accounts) {
-            let missing = Vec::from_iter(wanted.iter().filter(|one| one.pick(&found).is_none()));
+            let missing = Vec::from_iter(wanted.iter().filter(|change| change.entry_in(&found).is_none()));
             rows::merge(&mut found, self.fetch(missing).await);
         }
         Ok(found)
@@ -208,7 +213,9 @@ impl Authors {
     async fn fetch(&self, wanted: Vec<&Wanted>) -> BTreeMap<Key, Entries> {
         let mut by_member = BTreeMap::<String, Vec<&Key>>::new();
         for Wanted { key, member, .. } in wanted {
-            member.iter().for_each(|member| by_member.entry(member.clone()).or_default().push(key));
+            if let Some(member) = member {
+                by_member.entry(member.clone()).or_default().push(key);
+            }
         }
         let (mut found, unanswered) = self.ask(by_member).await;
         let repositories = BTreeSet::from_iter(unanswered.iter().filter_map(|key| key.repository()));
@@ -217,9 +224,12 @@ impl Authors {
         let mut by_holder = BTreeMap::<String, Vec<&Key>>::new();
         for (repository, holders) in repositories.iter().zip(holders) {
             let keys = unanswered.iter().filter(|key| key.repository().as_ref() == Some(repository));
-            holders.into_iter().for_each(|holder| by_holder.entry(holder).or_default().extend(keys.clone()));
+            for holder in holders {
+                by_holder.entry(holder).or_default().extend(keys.clone());
+            }
         }
-        rows::merge(&mut found, self.ask(by_holder).await.0);
+        let (of_holders, _) = self.ask(by_holder).await;
+        rows::merge(&mut found, of_holders);
         found
     }
 
@@ -238,7 +248,7 @@ impl Authors {
         let others = jobs.workers().others;
         let mut asking = Vec::new();
         for (member, keys) in &by_member {
-            let worker = others.iter().find(|one| one.id == *member);
+            let worker = others.iter().find(|worker| worker.id == *member);
             asking.extend(keys.chunks(KEYS_MAX).map(|keys| async move {
                 let Some(worker) = worker else { return (keys, Err(Unanswered::Silent)) };
                 (
@@ -289,7 +299,8 @@ impl Authors {
             follower.next_changes(&view)?.unwrap_or_default()
         };
         let wanted = commands.iter().flat_map(Wanted::of_command);
-        let wanted = Vec::from_iter(wanted.filter(|one| one.member.is_some() && !one.key.is_of_data()));
+        let wanted =
+            Vec::from_iter(wanted.filter(|change| change.member.is_some() && !change.key.is_of_bucket()));
         rows::write(&self.local, self.fetch(wanted.iter().collect()).await).await?;
         Ok(true)
     }
@@ -313,7 +324,7 @@ impl Wanted {
         })
     }
 
-    fn pick<'a>(&self, found: &'a BTreeMap<Key, Entries>) -> Option<&'a (u64, String)> {
+    fn entry_in<'a>(&self, found: &'a BTreeMap<Key, Entries>) -> Option<&'a (u64, String)> {
         found.get(&self.key)?.iter().find(|(at_ms, _)| self.at_ms.is_none_or(|wanted| wanted == *at_ms))
     }
 }
@@ -371,7 +382,8 @@ async fn keep_fetching(authors: Weak<Authors>) -> Option<()> {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    break tracing::debug!(%error, "keeping who made a change failed; lists ask other members");
+                    tracing::debug!(%error, "keeping who made a change failed; lists ask other members");
+                    break;
                 }
             }
         }

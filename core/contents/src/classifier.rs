@@ -75,13 +75,13 @@ impl Classifier {
     ) -> Result<bool, Error> {
         let parts = ManifestParts::of(manifest);
         let tags = self.reader.local.view()?.tags_of(&context.repository, &manifest.digest, TAGS_MAX)?;
-        let has_name = tags.len() == TAGS_MAX || tags.iter().any(|tag| signature_subject(tag).is_none());
+        let has_image_tag = tags.len() == TAGS_MAX || tags.iter().any(|tag| signature_subject(tag).is_none());
         let is_statement = |layer: &Descriptor| STATEMENTS.contains(&layer.media_type.as_str());
         let is_attached = parts.subject.is_some()
             || wanted == Wanted::SignatureTag
             || !tags.is_empty()
             || (!parts.layers().is_empty() && parts.layers().iter().all(is_statement));
-        if wanted == Wanted::Image || has_name || !is_attached || parts.is_unreadable {
+        if wanted == Wanted::Image || has_image_tag || !is_attached || parts.is_unreadable {
             return Ok(false);
         }
         // No engine unpacks layers that the config does not list. The config's media type proves nothing: some engines
@@ -142,13 +142,19 @@ impl Classifier {
                 return known;
             }
             // On an error, assume that it is runnable and cache nothing: a missing blob may arrive later.
-            let Ok(runs) = Box::pin(self.examine_content(context, manifest)).await else { return true };
-            self.runnable.insert(key, runs);
-            runs
+            let Ok(is_runnable) = Box::pin(self.has_runnable_content(context, manifest)).await else {
+                return true;
+            };
+            self.runnable.insert(key, is_runnable);
+            is_runnable
         })
     }
 
-    async fn examine_content(&self, context: &RequestContext, manifest: &Manifest) -> Result<bool, Error> {
+    async fn has_runnable_content(
+        &self,
+        context: &RequestContext,
+        manifest: &Manifest,
+    ) -> Result<bool, Error> {
         let parts = ManifestParts::of(manifest);
         let Some(config) = &parts.config else { return Ok(parts.is_unreadable) };
         // podman goes by the type of the config, docker by its content.
@@ -166,7 +172,9 @@ impl Classifier {
                 return Ok(true);
             }
             if !self.is_text(context, &layer.digest, &mut bytes_left).await? {
-                return self.reader.blob_size(context, &layer.digest).await.map(|_| true);
+                // A missing blob is no text either. Fail for it, so that the result is not cached.
+                self.reader.blob_size(context, &layer.digest).await?;
+                return Ok(true);
             }
         }
         Ok(parts.layers().is_empty())

@@ -40,7 +40,7 @@ impl Holders {
     /// Whether the node is in a swarm with other members that may store what it does not.
     pub(crate) fn exist(&self) -> bool {
         let workers = self.jobs.workers();
-        workers.topology == Topology::Swarm && workers.others.iter().any(|one| one.rank != Rank::Cache)
+        workers.topology == Topology::Swarm && workers.others.iter().any(|worker| worker.rank != Rank::Cache)
     }
 
     /// The ids of the reachable members of a swarm that are not caches.
@@ -49,8 +49,8 @@ impl Holders {
         let members = if workers.topology == Topology::Swarm { workers.others } else { Vec::new() };
         members
             .into_iter()
-            .filter(|one| one.is_reachable && one.rank != Rank::Cache)
-            .map(|one| one.id)
+            .filter(|worker| worker.is_reachable && worker.rank != Rank::Cache)
+            .map(|worker| worker.id)
             .collect()
     }
 

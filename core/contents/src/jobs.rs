@@ -86,8 +86,10 @@ impl Workers {
     /// The reachable members that `qualify`, in the order in which they get the work named `key`. The order of two
     /// members is the same on every node (rendezvous hashing).
     pub fn ranked(&self, key: &str, qualify: impl Fn(&Worker) -> bool) -> Vec<&Worker> {
-        let mut found: Vec<_> = self.all().filter(|one| one.is_reachable && qualify(one)).collect();
-        found.sort_by_cached_key(|one| (one.rank, Digest::sha256(format!("{key} {}", one.id).as_bytes())));
+        let mut found: Vec<_> = self.all().filter(|worker| worker.is_reachable && qualify(worker)).collect();
+        found.sort_by_cached_key(|worker| {
+            (worker.rank, Digest::sha256(format!("{key} {}", worker.id).as_bytes()))
+        });
         found
     }
 
@@ -100,13 +102,13 @@ impl Workers {
     /// Whether the leader runs an earlier release, which scans and delivers webhooks without regard to the others.
     #[must_use]
     pub fn has_earlier_leader(&self) -> bool {
-        self.others.iter().any(|one| one.rank == Rank::Leader && one.offers.is_none())
+        self.others.iter().any(|worker| worker.rank == Rank::Leader && worker.offers.is_none())
     }
 
     /// Whether the offers of all members are known, except those of caches.
     #[must_use]
     pub fn knows_all_offers(&self) -> bool {
-        self.others.iter().all(|one| one.offers.is_some() || one.rank == Rank::Cache)
+        self.others.iter().all(|worker| worker.offers.is_some() || worker.rank == Rank::Cache)
     }
 }
 

@@ -88,16 +88,20 @@ impl Category {
     /// The group of the manifest with this tag; `None` if the repository does not hold it.
     pub(crate) fn of_tag(view: &View, repository: &RepositoryName, tag: &Tag) -> Result<Option<Self>, Error> {
         let read = |digest: &Digest| view.manifest_record(repository, digest);
-        let of = |bytes: &[u8]| Self::of(&of_manifest(&serde_json::from_slice(bytes).unwrap_or_default()));
+        let category_of =
+            |bytes: &[u8]| Self::of(&of_manifest(&serde_json::from_slice(bytes).unwrap_or_default()));
         let Some(digest) = view.tag(repository, tag)? else { return Ok(None) };
         let Some(manifest) = read(&digest)? else { return Ok(None) };
-        let own = of(&manifest.bytes);
+        let category = category_of(&manifest.bytes);
         // An index has the category of its first entry.
-        let mut entries = manifest.facts.references.iter().filter(|one| one.kind == ReferenceKind::Manifest);
-        Ok(Some(match entries.next() {
-            Some(entry) if own == Self::Image => read(&entry.digest)?.map_or(own, |first| of(&first.bytes)),
-            _ => own,
-        }))
+        let first_entry = manifest.facts.references.iter().find(|part| part.kind == ReferenceKind::Manifest);
+        if category == Self::Image
+            && let Some(entry) = first_entry
+            && let Some(record) = read(&entry.digest)?
+        {
+            return Ok(Some(category_of(&record.bytes)));
+        }
+        Ok(Some(category))
     }
 }
 
@@ -110,14 +114,17 @@ pub fn of_type(artifact_type: &str) -> Option<&'static str> {
 /// The kind of a manifest, by its types.
 #[must_use]
 pub fn of_manifest(manifest: &Value) -> String {
-    let own = manifest["artifactType"].as_str().or(manifest["config"]["mediaType"].as_str());
-    let is_image = own.is_some_and(|own| [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&own));
+    let stated_type = manifest["artifactType"].as_str().or(manifest["config"]["mediaType"].as_str());
+    let is_image = stated_type.is_some_and(|stated_type| {
+        [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&stated_type)
+    });
     // BuildKit can write a cache as an index that lists layers, and then its config.
     let entries = manifest["manifests"].as_array();
     let part = entries.and_then(|entries| entries.last()).unwrap_or(&manifest["layers"][0]);
-    let of_part = part["mediaType"].as_str().and_then(of_type);
-    let other = if is_image || (own.is_none() && entries.is_some()) { Some(IMAGE) } else { own };
-    own.and_then(of_type).or(of_part).or(other).unwrap_or("artifact").to_owned()
+    let kind_of_part = part["mediaType"].as_str().and_then(of_type);
+    let is_plain_index = stated_type.is_none() && entries.is_some();
+    let fallback = if is_image || is_plain_index { Some(IMAGE) } else { stated_type };
+    stated_type.and_then(of_type).or(kind_of_part).or(fallback).unwrap_or("artifact").to_owned()
 }
 
 /// The tag that stands for a repository: `latest`, or else the first of `newest` that is neither a signature nor, if there

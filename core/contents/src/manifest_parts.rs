@@ -43,18 +43,18 @@ pub(crate) struct Config {
 impl ManifestParts {
     /// Reads a manifest. An ambiguous one counts as unreadable.
     pub fn of(manifest: &Manifest) -> Self {
-        // Engines are written in Go, which also reads `Layers` as `layers`.
-        let is_unambiguous = |parts: &Self| {
-            let is_any = |name: &String, known: &[&str]| known.contains(&name.to_uppercase().as_str());
-            !parts.others.keys().any(|name| is_any(name, &["CONFIG", "LAYERS", "FSLAYERS", "MANIFESTS"]))
-                && !parts
-                    .config
-                    .iter()
-                    .flat_map(|config| config.others.keys())
-                    .any(|name| is_any(name, &["DIGEST", "MEDIATYPE"]))
-        };
-        let parts = serde_json::from_slice(&manifest.bytes).ok().filter(is_unambiguous);
+        let parts =
+            serde_json::from_slice::<Self>(&manifest.bytes).ok().filter(|parts| !parts.is_ambiguous());
         parts.unwrap_or(Self { is_unreadable: true, ..Self::default() })
+    }
+
+    /// Whether a known field occurs in another case. Engines are written in Go, which also reads `Layers` as `layers`.
+    fn is_ambiguous(&self) -> bool {
+        let has_any = |fields: &BTreeMap<String, IgnoredAny>, known: &[&str]| {
+            fields.keys().any(|name| known.contains(&name.to_uppercase().as_str()))
+        };
+        has_any(&self.others, &["CONFIG", "LAYERS", "FSLAYERS", "MANIFESTS"])
+            || self.config.as_ref().is_some_and(|config| has_any(&config.others, &["DIGEST", "MEDIATYPE"]))
     }
 
     /// Its layers; none for an index.
@@ -104,7 +104,7 @@ impl ManifestParts {
 pub(crate) fn entries_of(index: &Manifest) -> Vec<Digest> {
     let parsed = ParsedManifest::parse(&index.bytes, Some(&index.media_type));
     let references = parsed.into_iter().flat_map(|parsed| parsed.facts.references);
-    references.filter(|one| one.kind == ReferenceKind::Manifest).map(|one| one.digest).collect()
+    references.filter(|part| part.kind == ReferenceKind::Manifest).map(|part| part.digest).collect()
 }
 
 /// Whether a manifest says that it belongs to another one. Only for statistics: it may be an image all the same.

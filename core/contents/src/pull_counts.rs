@@ -52,10 +52,12 @@ struct PullTally {
     is_content: Option<bool>,
 }
 
+/// A key without a digest counts the pulls of the whole repository.
+type Key = (RepositoryName, Option<Digest>);
+
 #[derive(Default)]
 struct Table {
-    /// A key without a digest counts the pulls of the whole repository.
-    entries: HashMap<(RepositoryName, Option<Digest>), PullTally>,
+    entries: HashMap<Key, PullTally>,
     is_changed: bool,
 }
 
@@ -87,7 +89,7 @@ impl PullCounts {
         table.is_changed = true;
         if table.entries.len() > ENTRIES_MAX {
             let mut times: Vec<_> = table.entries.values().map(|entry| entry.pulls.last_ms).collect();
-            let median = *times.select_nth_unstable(ENTRIES_MAX / 2).1;
+            let (_, &mut median, _) = times.select_nth_unstable(ENTRIES_MAX / 2);
             table.entries.retain(|_, entry| entry.pulls.last_ms > median);
         }
     }
@@ -118,13 +120,14 @@ impl PullCounts {
         if self.path.is_some() {
             let this = self.clone();
             let disk = runtime.disk.clone();
-            if let Ok(Err(error)) = runtime.blocking("pull counts", move || this.exchange(&*disk)).await {
+            if let Ok(Err(error)) = runtime.blocking("pull counts", move || this.load_and_save(&*disk)).await
+            {
                 tracing::warn!(%error, "reading or writing `{FILE}` failed; pull counts may be lost at a restart");
             }
         }
     }
 
-    fn exchange(&self, disk: &dyn Disk) -> std::io::Result<()> {
+    fn load_and_save(&self, disk: &dyn Disk) -> std::io::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
         let mut is_loaded = self.is_loaded.lock();
         if !*is_loaded {
@@ -132,15 +135,17 @@ impl PullCounts {
                 Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
                 read => read?,
             };
-            for (key, count, at_ms) in String::from_utf8_lossy(&bytes).lines().filter_map(parse) {
+            for Line { key, count, at_ms } in String::from_utf8_lossy(&bytes).lines().filter_map(parse) {
                 self.table.lock().entries.entry(key).or_default().pulls.add(count, Some(at_ms));
             }
             *is_loaded = true;
         }
-        if !std::mem::take(&mut self.table.lock().is_changed) {
+        let was_changed = std::mem::take(&mut self.table.lock().is_changed);
+        if !was_changed {
             return Ok(());
         }
-        let (entries, mut text) = (self.table.lock().entries.clone(), String::new());
+        let entries = self.table.lock().entries.clone();
+        let mut text = String::new();
         for ((repository, digest), PullTally { pulls, .. }) in entries {
             let digest = digest.map(|digest| format!(" {digest}")).unwrap_or_default();
             let _ = writeln!(text, "{} {} {repository}{digest}", pulls.count, pulls.last_ms.unwrap_or(0));
@@ -150,11 +155,23 @@ impl PullCounts {
     }
 }
 
-fn parse(line: &str) -> Option<((RepositoryName, Option<Digest>), u64, u64)> {
+/// A line of the file.
+struct Line {
+    key: Key,
+    count: u64,
+    at_ms: u64,
+}
+
+fn parse(line: &str) -> Option<Line> {
     let mut words = line.split(' ');
     let count = words.next()?.parse().ok()?;
     let at_ms = words.next()?.parse().ok()?;
-    Some(((words.next()?.parse().ok()?, words.next().map(str::parse).transpose().ok()?), count, at_ms))
+    let repository: RepositoryName = words.next()?.parse().ok()?;
+    let digest: Option<Digest> = match words.next() {
+        Some(word) => Some(word.parse().ok()?),
+        None => None,
+    };
+    Some(Line { key: (repository, digest), count, at_ms })
 }
 
 /// Saves the counts regularly, until the shutdown.

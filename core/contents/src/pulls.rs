@@ -114,23 +114,24 @@ pub struct Pulls {
     latest: Mutex<VecDeque<(Pull, Arc<ResponseProgress>)>>,
     /// The tag by which a manifest was last looked up. Many clients do that before they pull by digest.
     pub lookups: Lru<(RepositoryName, Digest), Tag>,
-    memory: Arc<Place>,
-    store: Arc<Place>,
-    sources: ArcSwap<Vec<Arc<Place>>>,
-    counters: [ByPlace; 2],
+    memory: Arc<OriginCounters>,
+    store: Arc<OriginCounters>,
+    sources: ArcSwap<Vec<Arc<OriginCounters>>>,
+    counters: [ByOrigin; 2],
 }
 
-struct Place {
+/// The metrics of the pulls from one origin.
+struct OriginCounters {
     label: Arc<str>,
     pulls: Counter,
     bytes: Counter,
 }
 
 /// Counters by origin: one for each source, one for the memory and one for the store.
-type ByPlace = Family<[(&'static str, String); 1], Counter>;
+type ByOrigin = Family<[(&'static str, String); 1], Counter>;
 
-impl Place {
-    fn new(label: &str, [pulls, bytes]: &[ByPlace; 2]) -> Arc<Self> {
+impl OriginCounters {
+    fn new(label: &str, [pulls, bytes]: &[ByOrigin; 2]) -> Arc<Self> {
         let labels = [("source", label.to_owned())];
         let pulls = pulls.get_or_create(&labels).clone();
         let bytes = bytes.get_or_create(&labels).clone();
@@ -140,8 +141,8 @@ impl Place {
 
 impl Pulls {
     pub(crate) fn new(sources: &[String], metrics: &MetricRegistry) -> Self {
-        let pulls = ByPlace::default();
-        let bytes = ByPlace::default();
+        let pulls = ByOrigin::default();
+        let bytes = ByOrigin::default();
         metrics.register("pulls", "Manifests and blobs pulled, by where they came from", pulls.clone());
         metrics.register(
             "pulls_bytes",
@@ -149,42 +150,44 @@ impl Pulls {
             bytes.clone(),
         );
         let counters = [pulls, bytes];
-        let place = |label: &str| Place::new(label, &counters);
+        let counters_for = |label: &str| OriginCounters::new(label, &counters);
         Self {
             latest: Mutex::new(VecDeque::with_capacity(PULLS_MAX)),
             lookups: Lru::new(LOOKUPS_MAX),
-            memory: place("memory"),
-            store: place("store"),
-            sources: ArcSwap::from_pointee(sources.iter().map(|label| place(label)).collect()),
+            memory: counters_for("memory"),
+            store: counters_for("store"),
+            sources: ArcSwap::from_pointee(sources.iter().map(|label| counters_for(label)).collect()),
             counters,
         }
     }
 
     /// Replaces the labels of the sources after sources were added. `sources` lists all of them.
     pub fn add_sources(&self, sources: &[String]) {
-        self.sources.store(Arc::new(sources.iter().map(|label| Place::new(label, &self.counters)).collect()));
+        self.sources.store(Arc::new(
+            sources.iter().map(|label| OriginCounters::new(label, &self.counters)).collect(),
+        ));
     }
 
     /// The latest pulls, newest first.
     pub fn list(&self) -> Vec<Pull> {
         let latest = self.latest.lock();
-        let now = |(pull, progress): &(Pull, Arc<ResponseProgress>)| Pull {
+        let with_progress = |(pull, progress): &(Pull, Arc<ResponseProgress>)| Pull {
             sent: progress.sent.load(Ordering::Relaxed),
             ended_ms: Some(progress.ended_ms.load(Ordering::Relaxed)).filter(|ended| *ended > 0),
             ..pull.clone()
         };
-        latest.iter().rev().map(now).collect()
+        latest.iter().rev().map(with_progress).collect()
     }
 
     /// Records a pull.
     pub(crate) fn record(&self, runtime: &Runtime, pull: NewPull<'_>) -> Delivery {
         let NewPull { context, client, began, origin, sender, content, digest, bytes } = pull;
-        let place = self.place(origin);
-        place.pulls.inc();
-        place.bytes.inc_by(bytes);
+        let counters = self.counters_of(origin);
+        counters.pulls.inc();
+        counters.bytes.inc_by(bytes);
         let took = runtime.clock.monotonic().saturating_sub(began);
         let repository = &context.repository;
-        let from = sender.as_ref().unwrap_or(&place.label);
+        let from = sender.as_ref().unwrap_or(&counters.label);
         let (kind, tag) = match &content {
             PulledContent::Manifest(tag) => ("manifest", tag.as_ref().map(Tag::as_str)),
             PulledContent::Blob => ("blob", None),
@@ -215,10 +218,10 @@ impl Pulls {
 
     /// The label of an origin.
     pub fn label(&self, origin: Origin) -> Arc<str> {
-        self.place(origin).label.clone()
+        self.counters_of(origin).label.clone()
     }
 
-    fn place(&self, origin: Origin) -> Arc<Place> {
+    fn counters_of(&self, origin: Origin) -> Arc<OriginCounters> {
         match origin {
             Origin::Memory => self.memory.clone(),
             Origin::Store => self.store.clone(),

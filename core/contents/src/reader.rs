@@ -125,8 +125,9 @@ impl Reader {
             Err(Error::BlobUnknown) => {
                 let name = Reference::Digest(digest.clone());
                 let found = self.fetcher.blob(context, digest).await;
-                let won = self.fetcher.unless_unreachable(&context.repository, Some(&name), found).await?;
-                Ok((won.content, self.fetcher.sources.origin_of_blob(won.source), won.from))
+                let fetched =
+                    self.fetcher.unless_unreachable(&context.repository, Some(&name), found).await?;
+                Ok((fetched.content, self.fetcher.sources.origin_of_blob(fetched.source), fetched.from))
             }
             here => here.map(|(content, origin)| (content, origin, None)),
         }
@@ -181,9 +182,13 @@ impl Reader {
         repository: &RepositoryName,
         image: &Digest,
     ) -> Result<Vec<Holder>, Error> {
-        let tag = signatures::cosign_tag(image);
-        let tagged = tag.as_ref().map(|tag| self.local.view()?.tag(repository, tag).map_err(Error::from));
-        let mut holders = Vec::from_iter(tagged.transpose()?.flatten().map(|digest| (digest, tag)));
+        let mut holders: Vec<Holder> = Vec::new();
+        if let Some(tag) = signatures::cosign_tag(image) {
+            let tagged = self.local.view()?.tag(repository, &tag)?;
+            if let Some(digest) = tagged {
+                holders.push((digest, Some(tag)));
+            }
+        }
         let referrers = self.referrers(repository, image, &[], None)?.descriptors;
         let signatures = referrers.into_iter().filter(signatures::may_be_signature).take(SIGNATURES_MAX);
         holders.extend(signatures.map(|referrer| (referrer.digest, None)));

@@ -58,7 +58,7 @@ impl Resolver {
         Box::pin(async move {
             match self.local.confirmed_size(&context.repository, digest).await {
                 Err(Error::BlobUnknown) if !self.fetcher.sources.is_empty() => {}
-                Ok(_) if self.may_be_stranded(&context.repository, digest).await? => {}
+                Ok(_) if self.may_be_only_on_receiver(&context.repository, digest).await? => {}
                 here => return here,
             }
             match self.fetcher.size(context, digest).await {
@@ -66,8 +66,10 @@ impl Resolver {
                     tracing::debug!(repository = %context.repository, %digest, %error, "asking the sources for a blob failed; reporting it as unknown, so that a pusher uploads it");
                     Err(Error::BlobUnknown)
                 }
-                size => {
-                    size.inspect(|_| self.promised.insert((context.repository.clone(), digest.clone()), ()))
+                Err(error) => Err(error),
+                Ok(size) => {
+                    self.promised.insert((context.repository.clone(), digest.clone()), ());
+                    Ok(size)
                 }
             }
         })
@@ -75,7 +77,11 @@ impl Resolver {
 
     /// Whether a linked blob may exist only on the member of a cluster that received it. Only the push of a manifest
     /// waits for further copies.
-    async fn may_be_stranded(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+    async fn may_be_only_on_receiver(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<bool, Error> {
         let is_unreferenced = self.local.ledger.is_replicated()
             && self.local.view()?.referenced_by(repository, digest)?.is_none();
         Ok(is_unreferenced && !self.local.has_file(digest).await?)

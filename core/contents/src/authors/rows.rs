@@ -45,7 +45,7 @@ impl Key {
     }
 
     /// Whether the key belongs to an S3 bucket. Objects are written too often to get a row each.
-    pub(super) fn is_of_data(&self) -> bool {
+    pub(super) fn is_of_bucket(&self) -> bool {
         self.repository().is_none_or(|name| is_bucket(&name))
     }
 
@@ -59,7 +59,10 @@ impl Key {
         let Some((repository, digest)) = self.repository().zip(Digest::parse(digest).ok()) else {
             return Ok(false);
         };
-        let target = Tag::parse(tag).ok().map(|tag| view.tag(&repository, &tag)).transpose()?.flatten();
+        let target = match Tag::parse(tag) {
+            Ok(tag) => view.tag(&repository, &tag)?,
+            Err(_) => None,
+        };
         Ok(view.manifest_head(&repository, &digest)?.is_some() || target == Some(digest))
     }
 }
@@ -109,7 +112,7 @@ pub(super) fn of_unsaved(view: &View, unsaved: &Users) -> Result<BTreeMap<Key, E
             }
         }
     }
-    all.retain(|key, _| !key.is_of_data());
+    all.retain(|key, _| !key.is_of_bucket());
     Ok(all)
 }
 

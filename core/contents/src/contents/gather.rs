@@ -63,7 +63,8 @@ impl Contents {
     /// A view with the tags and manifests of all repositories of the swarm, and the blobs that this node lacks.
     pub fn gather_swarm<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<(View, Elsewhere), Error>> {
         Box::pin(async move {
-            let mut repositories = BTreeSet::from_iter(self.repositories().await?.complete()?.0);
+            let (listed, _) = self.repositories().await?.complete()?;
+            let mut repositories = BTreeSet::from_iter(listed);
             // Add the repositories of this member's own ledger, whose tags may be outdated.
             let view = self.local.view()?;
             for name in scan(|after, limit| view.repositories(after.map(RepositoryName::as_str), limit)) {
@@ -84,7 +85,10 @@ impl Contents {
                     job.advance(1);
                 }
                 view = self.local.view()?;
-                waiting.retain(|name| !tags_without_image(&view, name).is_ok_and(|tags| tags.is_empty()));
+                waiting.retain(|name| {
+                    let has_all_images = tags_without_image(&view, name).is_ok_and(|tags| tags.is_empty());
+                    !has_all_images
+                });
             }
             for repository in waiting {
                 for (tag, _) in tags_without_image(&view, repository)? {

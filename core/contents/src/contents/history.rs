@@ -67,7 +67,9 @@ impl TagHistory {
 
     fn earlier(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<TaggedImage>, Error> {
         let targets = self.local.view()?.earlier_targets(repository, tag, IMAGES_MAX)?.into_iter();
-        Ok(targets.map(|one| TaggedImage::new(one.digest, one.since_ms, Some(one.until_ms))).collect())
+        Ok(targets
+            .map(|target| TaggedImage::new(target.digest, target.since_ms, Some(target.until_ms)))
+            .collect())
     }
 }
 

@@ -107,6 +107,7 @@ fn parse_cursor(text: &str) -> Option<Place> {
 #[derive(Clone, Default)]
 pub(crate) struct Listing(Arc<Mutex<Index>>);
 
+/// A page, and an error if another member has not searched all of its images.
 type Searched = (Page<Listed>, Result<(), Error>);
 
 /// A request for one page of the index.
@@ -151,14 +152,15 @@ impl Request {
         search: &Search<'_>,
         place: &Place,
     ) -> Result<Option<Listed>, Error> {
-        let name = &place.1;
+        let (_, name) = place;
         let Some(entry) = index.entry(name) else { return Ok(None) };
         if !self.query.admits(&self.fetcher, name) {
             return Ok(None);
         }
         let found = search.find(view, name, entry)?;
         let may_pull = || self.caller.may(name, Action::Pull);
-        if !search.is_in_name(name) && (found.is_empty() || !may_pull()) {
+        let is_match = search.is_in_name(name) || (!found.is_empty() && may_pull());
+        if !is_match {
             return Ok(None);
         }
         if self.query.category.is_some()
@@ -169,10 +171,10 @@ impl Request {
         let (newest, found) = if may_pull() {
             (entry.tags().take(CANDIDATES_MAX).cloned().collect(), found)
         } else {
-            Default::default()
+            (Vec::new(), Vec::new())
         };
         let pushed_ms = Some(entry.pushed_ms()).filter(|ms| *ms > 0);
-        let tags = (!entry.has_older).then(|| entry.tags().count());
+        let tags = if entry.has_older { None } else { Some(entry.tags().count()) };
         Ok(Some(Listed { name: name.clone(), pushed_ms, tags, newest, found, place: place.clone() }))
     }
 }
@@ -215,6 +217,8 @@ impl Contents {
             if self.local.view()?.totals()?.repositories > INDEXED_MAX {
                 return Ok((self.list_without_index(caller, query, limit, after).await?, Ok(())));
             }
+
+            // Read the page from the index of this node.
             let mut pulls = if query.order == ListOrder::Pulls {
                 self.pull_counts.of_repositories()
             } else {
@@ -237,8 +241,9 @@ impl Contents {
                 request.read(&index, &view)
             };
             let (mut items, mut end) = self.local.runtime.blocking("list of repositories", read).await??;
+
             let mut searched = Ok(());
-            let is_unranked = |place: &Place| place.0 == Reverse(0);
+            let is_unranked = |(rank, _): &Place| *rank == Reverse(0);
             // Merge in the repositories that only sources have. They have rank 0, so they belong at the end of the
             // list.
             if query.category.is_none()
@@ -250,6 +255,7 @@ impl Contents {
                 let (names, continues) = self.names_elsewhere(caller, last, asked).await;
                 let read_until =
                     if continues { names.last().map(|name| (Reverse(0), name.clone())) } else { None };
+                // The page ends where the first of the two lists ends.
                 end = end.into_iter().chain(read_until).min();
                 let search = Search::of_names(&query.text);
                 let mut elsewhere = HashMap::new();
@@ -257,22 +263,26 @@ impl Contents {
                     (elsewhere, searched) = self.search_elsewhere(&query.text, &names).await;
                 }
                 let view = self.local.view()?;
-                let enough = items.len() + limit + 1;
+                let items_max = items.len() + limit + 1;
                 for name in names {
                     let found = match elsewhere.remove(&name) {
                         Some(found) if caller.may(&name, Action::Pull) => found,
                         _ => Default::default(),
                     };
-                    let is_missing = match search.is_in_name(&name) {
-                        true => view.usage(&name)?.manifests == 0,
-                        false => !found.is_empty() && items.iter().all(|one| one.name != name),
+                    let is_new_match = if search.is_in_name(&name) {
+                        // A repository with manifests on this node is in the index already.
+                        view.usage(&name)?.manifests == 0
+                    } else {
+                        !found.is_empty() && items.iter().all(|item| item.name != name)
                     };
-                    if items.len() < enough && is_missing && query.admits(&self.fetcher, &name) {
+                    if items.len() < items_max && is_new_match && query.admits(&self.fetcher, &name) {
                         items.push(Listed { found, ..Listed::named(name) });
                     }
                 }
-                items.retain(|one| end.as_ref().is_none_or(|end| one.place <= *end));
-                items.sort_unstable_by(|one, other| one.place.cmp(&other.place));
+
+                // Cut the merged list to one page.
+                items.retain(|item| end.as_ref().is_none_or(|end| item.place <= *end));
+                items.sort_unstable_by(|a, b| a.place.cmp(&b.place));
                 if items.len() > limit {
                     items.truncate(limit);
                     end = items.last().map(|last| last.place.clone());

@@ -46,13 +46,13 @@ impl Contents {
             let (_, freshness) = self.repository(repository).await?.complete()?;
             self.fetcher.confirm_absent(repository, None).await?;
             let view = self.local.view()?;
-            let complete_until = self.gathered.get(repository);
-            let missing = match complete_until {
+            let missing_among_changes = match self.gathered.get(repository) {
                 Some(index) if index == view.index() => return Ok(freshness),
-                Some(index) => match missing_since(&view, repository, index)? {
-                    Some(missing) => missing,
-                    None => missing_objects(&view, repository)?,
-                },
+                Some(index) => missing_since(&view, repository, index)?,
+                None => None,
+            };
+            let missing = match missing_among_changes {
+                Some(missing) => missing,
                 None => missing_objects(&view, repository)?,
             };
             let context = RequestContext::by_owner(repository);

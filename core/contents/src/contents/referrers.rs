@@ -58,7 +58,9 @@ impl Contents {
             let mut after = None;
             loop {
                 let page = self.reader.referrers(repository, subject, &[], after.as_ref())?;
-                all.extend(page.descriptors.into_iter().map(|one| Descriptor { annotations: None, ..one }));
+                all.extend(
+                    page.descriptors.into_iter().map(|referrer| Descriptor { annotations: None, ..referrer }),
+                );
                 let Some(next) = page.next else { return Ok(all) };
                 after = Some(next);
             }

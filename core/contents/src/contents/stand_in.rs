@@ -117,8 +117,8 @@ impl Contents {
         tag: &Tag,
         newest: &Digest,
     ) -> Result<Option<Digest>, Error> {
-        let own = self.candidate(repository, tag, newest)?;
-        if matches!(own, Candidate::Newest) {
+        let local_candidate = self.candidate(repository, tag, newest)?;
+        if matches!(local_candidate, Candidate::Newest) {
             return Ok(None);
         }
         let holders = self.holders.others(repository).await;
@@ -127,7 +127,7 @@ impl Contents {
         let answers: Vec<Result<Option<Candidate>, Error>> =
             join_all(holders.iter().map(String::as_str).map(ask)).await;
         let mut latest = None;
-        for candidate in answers.into_iter().flatten().chain([Some(own)]) {
+        for candidate in answers.into_iter().flatten().chain([Some(local_candidate)]) {
             match candidate {
                 // A member with an earlier release gives no answer, but may have the newest image.
                 None | Some(Candidate::Newest) => return Ok(None),
@@ -151,11 +151,11 @@ impl Contents {
         }
         let current = view.tag(repository, tag)?.map(|image| (self.local.runtime.clock.unix_ms(), image));
         let earlier = view.earlier_targets(repository, tag, EARLIER_MAX)?;
-        let earlier = earlier.into_iter().map(|one| (one.until_ms, one.digest));
+        let earlier = earlier.into_iter().map(|target| (target.until_ms, target.digest));
         for (until_ms, image) in current.into_iter().chain(earlier) {
             // Stop at an image that a user has deleted: neither that image nor an older one may return.
             let unused = view.unused_since(ReferenceKind::Manifest, repository, &image)?;
-            if unused.is_some_and(|one| one.cause == UnusedCause::Released) {
+            if unused.is_some_and(|unused| unused.cause == UnusedCause::Released) {
                 break;
             }
             if is_whole(&view, repository, &image)? {
@@ -175,7 +175,7 @@ fn is_whole(view: &View, repository: &RepositoryName, image: &Digest) -> Result<
             lacks_part |= view.change(repository, &Reference::Digest(digest))?.is_some();
             return Ok(());
         };
-        for blob in facts.references.iter().filter(|one| one.kind == ReferenceKind::Blob && !one.foreign) {
+        for blob in facts.references.iter().filter(|part| part.kind == ReferenceKind::Blob && !part.foreign) {
             has_blobs = true;
             lacks_part |= view.blob(repository, &blob.digest)?.is_none();
         }

@@ -78,10 +78,17 @@ impl Contents {
                 |holder| self.holders.ask(holder, (KIND, json!(Question::Size)), repository, ANSWER_WITHIN);
             let answers: Vec<Result<Option<RepositorySize>, Error>> =
                 join_all(holders.iter().map(String::as_str).map(ask)).await;
-            let failure = if answers.iter().all(Result::is_err) { answers.first() } else { None };
-            let completeness = failure.cloned().transpose().map(|_| Freshness::Current);
-            let found = answers.into_iter().flatten().flatten().fold(self.size_here(repository)?, Ord::max);
-            Ok(Checked { found, completeness })
+            // One holder that answers is enough.
+            let completeness = match answers.first() {
+                Some(Err(error)) if answers.iter().all(Result::is_err) => Err(error.clone()),
+                _ => Ok(Freshness::Current),
+            };
+            let mut largest = self.size_here(repository)?;
+            for answer in answers {
+                let Ok(Some(size)) = answer else { continue };
+                largest = largest.max(size);
+            }
+            Ok(Checked { found: largest, completeness })
         })
     }
 

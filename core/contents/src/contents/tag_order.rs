@@ -14,29 +14,33 @@ use crate::contents::Contents;
 use crate::contents::check::Checked;
 
 /// The order is cached from this many tags on. Fewer tags are sorted for each request, within a millisecond.
-const KEPT_FROM: usize = 1_000;
+const CACHED_FROM: usize = 1_000;
 
 /// The most tags in memory, some 60 MB.
-const KEPT_MAX: u64 = 1_000_000;
+const CACHED_MAX: u64 = 1_000_000;
 
 /// After more events, the tags are sorted again.
 pub(crate) const EVENTS_MAX: usize = 2_000;
 
 /// The time of a push, 0 if it is unknown, and the tag.
-type Dated = (u64, Tag);
+type DatedTag = (u64, Tag);
 
 /// The tags of repositories, newest first, with the number of the newest command that they reflect.
-pub(crate) struct TagOrders(Lru<RepositoryName, (u64, Arc<[Dated]>)>);
+pub(crate) struct TagOrders(Lru<RepositoryName, (u64, Arc<[DatedTag]>)>);
 
 impl Default for TagOrders {
     fn default() -> Self {
-        Self(Lru::with_cost(KEPT_FROM, KEPT_MAX))
+        Self(Lru::with_cost(CACHED_FROM, CACHED_MAX))
     }
 }
 
 impl TagOrders {
     /// The sorted tags, and the tags that have changed since they were sorted. Blocks.
-    fn get(&self, view: &View, repository: &RepositoryName) -> Result<(Arc<[Dated]>, BTreeSet<Tag>), Error> {
+    fn get(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+    ) -> Result<(Arc<[DatedTag]>, BTreeSet<Tag>), Error> {
         if let Some((index, sorted)) = self.0.get(repository)
             && let Some(names) = view.names_since(repository, index, EVENTS_MAX)?
         {
@@ -44,13 +48,19 @@ impl TagOrders {
             return Ok((sorted, names.into_iter().filter_map(tag).collect()));
         }
         let mut tags = view.tag_times(repository)?;
-        tags.sort_unstable_by(|one, other| other.cmp(one));
-        let sorted: Arc<[Dated]> = tags.into();
-        if sorted.len() >= KEPT_FROM {
+        tags.sort_unstable_by(|a, b| b.cmp(a));
+        let sorted: Arc<[DatedTag]> = tags.into();
+        if sorted.len() >= CACHED_FROM {
             self.0.insert_with_cost(repository.clone(), (view.index(), sorted.clone()), sorted.len() as u64);
         }
         Ok((sorted, BTreeSet::new()))
     }
+}
+
+/// Parses the `next` of a page: `MILLISECONDS:TAG`.
+fn parse_cursor(text: &str) -> Option<DatedTag> {
+    let (ms, tag) = text.split_once(':')?;
+    Some((ms.parse().ok()?, Tag::parse(tag).ok()?))
 }
 
 impl Contents {
@@ -77,9 +87,7 @@ impl Contents {
             } else {
                 self.fetcher.unless_unreachable(&repository, None, elsewhere).await?
             };
-            let last = last.and_then(|last| last.split_once(':'));
-            let last: Option<Dated> =
-                last.and_then(|(ms, tag)| Some((ms.parse().ok()?, Tag::parse(tag).ok()?)));
+            let last = last.and_then(parse_cursor);
             let orders = self.tag_orders.clone();
             let filter = filter.trim().to_ascii_lowercase();
             let read = move || {
@@ -90,10 +98,13 @@ impl Contents {
                     lower.make_ascii_lowercase();
                     lower.contains(&filter)
                 };
-                let is_later = |dated: &Dated| last.as_ref().is_none_or(|last| dated < last);
-                let rest = sorted[sorted.partition_point(|dated| !is_later(dated))..].iter();
+                let follows_last = |dated: &DatedTag| last.as_ref().is_none_or(|last| dated < last);
+
+                // Take one tag more than the page holds from the sorted tags, and add those that have changed.
+                let start = sorted.partition_point(|dated| !follows_last(dated));
+                let rest = sorted[start..].iter();
                 let unchanged = rest.filter(|(_, tag)| matches(tag) && !changed.contains(tag));
-                let mut found: BTreeSet<Dated> = unchanged.take(limit + 1).cloned().collect();
+                let mut found: BTreeSet<DatedTag> = unchanged.take(limit + 1).cloned().collect();
                 for tag in changed.iter().filter(|tag| matches(tag)) {
                     if let Some(digest) = view.tag(&repository, tag)? {
                         found.insert((
@@ -102,10 +113,13 @@ impl Contents {
                         ));
                     }
                 }
-                found.retain(is_later);
-                if found.iter().filter(|(ms, _)| *ms > 0).count() <= limit {
+                found.retain(follows_last);
+
+                // The tags of sources have no time, so they matter only once the tags with a time run out.
+                let with_time = found.iter().filter(|(ms, _)| *ms > 0).count();
+                if with_time <= limit {
                     for dated in elsewhere.into_iter().filter(|tag| matches(tag)).map(|tag| (0, tag)) {
-                        if is_later(&dated) && view.tag(&repository, &dated.1)?.is_none() {
+                        if follows_last(&dated) && view.tag(&repository, &dated.1)?.is_none() {
                             found.insert(dated);
                         }
                     }

@@ -87,7 +87,7 @@ impl Queries<'_> {
         };
         let asking = Vec::from_iter(self.0.workers().others.into_iter().map(ask));
         let mut answers: Vec<_> = stream::iter(asking).buffer_unordered(MEMBERS_AT_ONCE).collect().await;
-        answers.sort_by(|one, other| one.0.cmp(&other.0));
+        answers.sort_by(|(a, _), (b, _)| a.cmp(b));
         answers
     }
 }

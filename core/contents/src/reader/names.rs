@@ -57,7 +57,11 @@ impl Reader {
         if self.fetcher.upstream_name(context).is_some() {
             return None;
         }
-        (name.explicit || !self.was_pushed_to(&context.repository).ok()?).then_some(name)
+        if name.explicit {
+            return Some(name);
+        }
+        let was_pushed = self.was_pushed_to(&context.repository).ok()?;
+        if was_pushed { None } else { Some(name) }
     }
 
     /// Whether a repository exists because of a push. A member of a swarm also has copies that pulls have left.

@@ -29,7 +29,11 @@ impl Reader {
             let name = names.remove(&digest).unwrap_or_else(|| digest.to_string());
             match self.fetch_manifest_and_blobs(context, digest.clone()).await {
                 Ok(parts) => {
-                    names.extend(parts.into_iter().filter(|(part, _)| walk.add(part)));
+                    for (part, label) in parts {
+                        if walk.add(&part) {
+                            names.insert(part, label);
+                        }
+                    }
                     walk.check()?;
                 }
                 Err(Error::ManifestUnknown)

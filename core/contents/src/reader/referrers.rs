@@ -68,7 +68,7 @@ impl Reader {
     ) -> Result<ReferrersPage, Error> {
         let view = self.local.view()?;
         let mut page = ReferrersPage { filtered: !artifact_types.is_empty(), ..ReferrersPage::default() };
-        let wanted = |descriptor: &Descriptor| {
+        let is_wanted = |descriptor: &Descriptor| {
             let of_type = |wanted: &String| descriptor.artifact_type.as_ref() == Some(wanted);
             artifact_types.is_empty() || artifact_types.iter().any(of_type)
         };
@@ -84,12 +84,12 @@ impl Reader {
                 after.as_ref(),
                 DESCRIPTORS_AT_ONCE,
             )?;
-            let last = descriptors.len() < DESCRIPTORS_AT_ONCE;
+            let is_last_batch = descriptors.len() < DESCRIPTORS_AT_ONCE;
             for descriptor in descriptors {
                 looked_at += 1;
                 let digest = descriptor.digest.clone();
                 let size = json_bytes(&descriptor);
-                if wanted(&descriptor) {
+                if is_wanted(&descriptor) {
                     bytes += size;
                     if bytes > REFERRERS_PAGE_BYTES_MAX && !page.descriptors.is_empty() {
                         page.next = after;
@@ -101,7 +101,7 @@ impl Reader {
                 }
                 after = Some(digest);
             }
-            if last {
+            if is_last_batch {
                 return Ok(page);
             }
             if looked_at >= LOOKED_AT_MAX || skipped_bytes >= SKIPPED_BYTES_MAX {

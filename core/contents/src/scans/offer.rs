@@ -41,7 +41,7 @@ impl OfferedScan {
 #[must_use]
 pub fn offered_scans(workers: &Workers) -> Vec<(&Worker, OfferedScan)> {
     let mut scans = Vec::new();
-    for worker in workers.all().filter(|one| one.shares_state || workers.is_own(one)) {
+    for worker in workers.all().filter(|worker| worker.shares_state || workers.is_own(worker)) {
         let offered = worker.details(SCAN_JOB).iter().filter_map(|scan| OfferedScan::deserialize(scan).ok());
         scans.extend(offered.map(|scan| (worker, scan)));
     }
@@ -50,12 +50,12 @@ pub fn offered_scans(workers: &Workers) -> Vec<(&Worker, OfferedScan)> {
 
 /// The names of the scans that the images of a repository get.
 pub(super) fn names_of_scans(
-    own: &[ScanScope],
+    local_scans: &[ScanScope],
     workers: &Workers,
     repository: &RepositoryName,
 ) -> BTreeSet<String> {
-    let own = own.iter().filter(|scan| scan.repositories.matches(repository.as_str()));
-    let mut names: BTreeSet<_> = own.map(|scan| scan.name.clone()).collect();
+    let local_scans = local_scans.iter().filter(|scan| scan.repositories.matches(repository.as_str()));
+    let mut names: BTreeSet<_> = local_scans.map(|scan| scan.name.clone()).collect();
     let offered = offered_scans(workers).into_iter().map(|(_, scan)| scan);
     names.extend(offered.filter(|scan| scan.repositories.matches(repository.as_str())).map(|scan| scan.name));
     names
@@ -72,7 +72,7 @@ impl ScanResults {
     #[must_use]
     pub fn shares_scans(&self) -> bool {
         let workers = self.jobs.workers();
-        let may_scan = |one: &Worker| one.offers.is_none() || !one.details(SCAN_JOB).is_empty();
+        let may_scan = |worker: &Worker| worker.offers.is_none() || !worker.details(SCAN_JOB).is_empty();
         workers.topology == Topology::Swarm && workers.own.shares_state && workers.all().any(may_scan)
     }
 

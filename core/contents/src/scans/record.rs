@@ -151,7 +151,8 @@ impl ImageScans {
     }
 }
 
-fn key(view: &View) -> Result<Option<String>, Error> {
+/// The key for seals that this ledger has created, if any.
+fn ledger_key(view: &View) -> Result<Option<String>, Error> {
     Ok(view.row(KEY_ROW)?)
 }
 
@@ -161,7 +162,7 @@ pub(super) fn keys(view: &View) -> Result<Vec<String>, Error> {
     if !replacements.is_empty() {
         return Ok(replacements);
     }
-    Ok(key(view)?.into_iter().chain(keys_in(view, KEY_PURPOSE)?).collect())
+    Ok(ledger_key(view)?.into_iter().chain(keys_in(view, KEY_PURPOSE)?).collect())
 }
 
 /// The row of a new key for seals. This key also invalidates each member's own key, which the other members know.
@@ -187,8 +188,17 @@ fn sealed(
     let record = annotations.get(RECORD)?;
     let parts = [repository.as_str(), image.as_str(), record];
     let seal = annotations.get(SEAL)?;
-    let is_own = keys.iter().any(|key| seal::is_valid(key, &parts, seal));
-    is_own.then(|| serde_json::from_str(record).ok())?
+    if !keys.iter().any(|key| seal::is_valid(key, &parts, seal)) {
+        return None;
+    }
+    serde_json::from_str(record).ok()
+}
+
+/// The requests that the result in a referrer answers.
+fn answered_requests(referrer: &Descriptor) -> Vec<Digest> {
+    let list = referrer.annotations.as_ref().and_then(|annotations| annotations.get(ANSWERS));
+    let Some(list) = list else { return Vec::new() };
+    list.split(',').take(ANSWERS_MAX).filter_map(|request| Digest::parse(request).ok()).collect()
 }
 
 impl ScanResults {
@@ -214,20 +224,23 @@ impl ScanResults {
         for referrer in page.descriptors {
             let is_tagged = !view.tags_of(repository, &referrer.digest, 1)?.is_empty();
             if referrer.artifact_type.as_deref() == Some(REQUEST_TYPE) {
-                scans.requests.extend((!is_tagged).then_some(referrer.digest));
+                if !is_tagged {
+                    scans.requests.push(referrer.digest);
+                }
             } else if let Some(result) = sealed(&keys, repository, image, &referrer) {
                 // The manifest must reference the result's blobs: a mere copy of the annotations would not keep them
                 // stored.
                 let references = view.facts(repository, &referrer.digest)?.unwrap_or_default().references;
-                let is_kept = |blob: &Digest| references.iter().any(|reference| reference.digest == *blob);
+                let is_referenced =
+                    |blob: &Digest| references.iter().any(|reference| reference.digest == *blob);
+                let has_all_blobs =
+                    result.log.iter().chain(&result.table).chain([&result.output]).all(is_referenced);
                 if is_tagged {
                     scans.tagged.push(referrer.digest);
-                } else if result.log.iter().chain(&result.table).chain([&result.output]).all(is_kept) {
-                    let answers =
-                        referrer.annotations.as_ref().and_then(|annotations| annotations.get(ANSWERS));
-                    let answers = answers.into_iter().flat_map(|list| list.split(',')).take(ANSWERS_MAX);
-                    let answers = answers.filter_map(|request| Digest::parse(request).ok());
-                    scans.answered.extend(answers.map(|request| (result.name.clone(), request)));
+                } else if has_all_blobs {
+                    for request in answered_requests(&referrer) {
+                        scans.answered.push((result.name.clone(), request));
+                    }
                     scans.results.push((referrer.digest, result));
                 }
             }
@@ -261,7 +274,7 @@ impl ScanResults {
     /// Shares the key of this ledger's seals, if it has one, so that its results count on the other members of a swarm.
     pub fn share_scan_key(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let key = key(&self.local.view()?)?;
+            let key = ledger_key(&self.local.view()?)?;
             let is_replaced = replacement_key_id(&self.local.view()?)?.is_some();
             match key {
                 Some(key) if !is_replaced => self.local.shared_keys().add(KEY_PURPOSE, &key).await,

@@ -88,8 +88,8 @@ impl ScanResults {
                     let latest = scans.latest(&name);
                     let result = scans.completed(&name).cloned();
                     let state = latest.map_or(ScanState::Unscanned, |latest| latest.outcome);
-                    summary.state =
-                        summary.state.max(Some(state)).max(result.as_ref().map(|one| one.outcome));
+                    let completed_state = result.as_ref().map(|result| result.outcome);
+                    summary.state = summary.state.max(Some(state)).max(completed_state);
                     if let Some(counts) = result.as_ref().and_then(|result| result.vulnerabilities.as_ref()) {
                         let largest = summary.vulnerabilities.get_or_insert_default();
                         for (severity, count) in counts {
@@ -160,7 +160,7 @@ impl ScanResults {
             let manifest = if digest == *root {
                 self.reader.find_manifest(context, &reference).await
             } else {
-                self.local.manifest(&context.repository, &reference).await.map(|found| found.0)
+                self.local.manifest(&context.repository, &reference).await.map(|(manifest, _)| manifest)
             };
             match manifest {
                 Ok(index) if media_type::is_index(&index.media_type) => {
@@ -170,14 +170,13 @@ impl ScanResults {
                         }
                     }
                     // An entry beyond the limit of the walk counts as not scanned.
-                    let left_out = entries_of(&index)
-                        .into_iter()
-                        .find(|entry| !walk.add(entry) && walk.check().is_err());
-                    found.extend(left_out.map(|digest| Runnable {
-                        digest,
-                        platform: None,
-                        descriptor: None,
-                    }));
+                    for entry in entries_of(&index) {
+                        let is_added = walk.add(&entry);
+                        if !is_added && walk.check().is_err() {
+                            found.push(Runnable { digest: entry, platform: None, descriptor: None });
+                            break;
+                        }
+                    }
                 }
                 Ok(image) if self.classifier.is_runnable(context, &image).await => {
                     found.push(Runnable { digest, platform, descriptor: Some(describe(&image)) });

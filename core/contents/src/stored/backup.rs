@@ -72,10 +72,7 @@ impl Stored {
             }
             let runtime = self.local.runtime.clone();
             let view = view.for_job(job);
-            let missing = match self.has_bucket() {
-                true => Some(self.check_bucket(&view, job).await?),
-                false => None,
-            };
+            let missing = if self.has_bucket() { Some(self.check_bucket(&view, job).await?) } else { None };
             job.begin_step("rows read", None);
             let write = move || {
                 let index = view.index();
@@ -110,23 +107,28 @@ impl Stored {
         job.begin_step("blobs looked up in the bucket", Some(view.totals()?.blobs));
         let blobs = &self.local.blobs;
         let mut missing = NotInBucket::default();
-        let mut listed = None;
-        let mut folder = HashMap::new();
+        // The bucket is listed in parts: one for each first byte of a digest.
+        let mut listed_byte = None;
+        let mut listed_sizes = HashMap::new();
         let mut page = view.blobs(None, PAGE)?;
         while let Some((last, _)) = page.last().cloned() {
             let mut unlisted = Vec::new();
             // Only blobs with a SHA-256 digest move to a bucket.
-            for (digest, size) in page.into_iter().filter(|blob| blob.0.algorithm() == Algorithm::Sha256) {
-                let first = digest.bytes().next().unwrap_or_default();
-                if listed != Some(first) {
-                    (listed, folder) = (Some(first), blobs.list_buckets(first).await?);
+            for (digest, size) in
+                page.into_iter().filter(|(digest, _)| digest.algorithm() == Algorithm::Sha256)
+            {
+                let first_byte = digest.bytes().next().unwrap_or_default();
+                if listed_byte != Some(first_byte) {
+                    listed_sizes = blobs.list_buckets(first_byte).await?;
+                    listed_byte = Some(first_byte);
                 }
                 job.advance(1);
-                if folder.get(&digest) != Some(&size) {
+                if listed_sizes.get(&digest) != Some(&size) {
                     // Look the blob up: it may be on the disk, or have moved since the listing.
                     let open = async move {
                         let found = blobs.open(&digest).await?;
-                        Ok::<_, Error>(found.is_none_or(|blob| blob.size != size).then_some(digest))
+                        let is_missing = found.is_none_or(|blob| blob.size != size);
+                        Ok::<_, Error>(is_missing.then_some(digest))
                     };
                     unlisted.push(open.boxed());
                 }
@@ -134,7 +136,9 @@ impl Stored {
             let opened: Vec<_> = stream::iter(unlisted).buffered(OPENED_AT_ONCE).try_collect().await?;
             for digest in opened.into_iter().flatten() {
                 missing.count += 1;
-                missing.digests.extend((missing.digests.len() < NAMED_MAX).then_some(digest));
+                if missing.digests.len() < NAMED_MAX {
+                    missing.digests.push(digest);
+                }
             }
             tokio::task::yield_now().await;
             page = view.blobs(Some(&last), PAGE)?;

@@ -102,10 +102,11 @@ impl Stored {
                 let mut best: BinaryHeap<(Reverse<u64>, String)> = BinaryHeap::with_capacity(limit + 2);
                 let mut visit = |name: &RepositoryName, usage: Usage| {
                     let place = (Reverse(usage.bytes), name.as_str());
-                    let is_before = |other: &(Reverse<u64>, String)| place < (other.0, other.1.as_str());
-                    let wanted = last.as_ref().is_none_or(|last| place > (last.0, last.1.as_str()))
-                        && (best.len() <= limit || best.peek().is_some_and(is_before));
-                    if wanted && terms.are_in(name.as_str()) && caller.sees(name) {
+                    let follows_last =
+                        last.as_ref().is_none_or(|(bytes, name)| place > (*bytes, name.as_str()));
+                    let fits_in_heap = best.len() <= limit
+                        || best.peek().is_some_and(|(bytes, name)| place < (*bytes, name.as_str()));
+                    if follows_last && fits_in_heap && terms.are_in(name.as_str()) && caller.sees(name) {
                         best.push((Reverse(usage.bytes), name.to_string()));
                         if best.len() > limit + 1 {
                             best.pop();
@@ -117,9 +118,9 @@ impl Stored {
                     view.usages(&prefix, &mut visit)?;
                 }
                 let mut best = best.into_sorted_vec();
-                let more = best.len() > limit;
+                let has_more = best.len() > limit;
                 best.truncate(limit);
-                let next = if more {
+                let next = if has_more {
                     best.last().map(|(Reverse(bytes), name)| format!("{bytes}:{name}"))
                 } else {
                     None
@@ -159,9 +160,9 @@ impl Stored {
                 break;
             }
         }
-        let more = walk.items.len() > limit;
+        let has_more = walk.items.len() > limit;
         walk.items.truncate(limit);
-        let next = if more { walk.items.last().map(RepositoryName::to_string) } else { None };
+        let next = if has_more { walk.items.last().map(RepositoryName::to_string) } else { None };
         Ok(Page { items: walk.items, next })
     }
 }
@@ -192,6 +193,7 @@ pub(crate) fn prefixes(caller: &Caller) -> Vec<String> {
     prefixes.into_iter().map(str::to_owned).collect()
 }
 
+/// Reads names from the ledger until it has `wanted` items, or has looked at `looked_at_max` names.
 struct Walk<'a> {
     view: &'a View,
     caller: &'a Caller,
@@ -213,7 +215,7 @@ impl Walk<'_> {
             && self.view.usage(&name)?.manifests > 0
         {
             // Lists begin after a name, so the name that equals the prefix is looked up by itself.
-            self.take(name);
+            self.examine(name);
         }
         while self.items.len() < self.wanted {
             let after_or_start = Some(after.as_str()).filter(|after| !after.is_empty());
@@ -223,7 +225,7 @@ impl Walk<'_> {
                 if !name.as_str().starts_with(prefix) {
                     return Ok(None);
                 }
-                self.take(name);
+                self.examine(name);
             }
             if self.items.len() < self.wanted && self.looked_at >= self.looked_at_max {
                 return Ok(Some(end));
@@ -233,7 +235,8 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    fn take(&mut self, name: RepositoryName) {
+    /// Counts a name, and collects it if it matches.
+    fn examine(&mut self, name: RepositoryName) {
         self.looked_at += 1;
         if self.items.len() < self.wanted && self.terms.are_in(name.as_str()) && self.caller.sees(&name) {
             self.items.push(name);

@@ -64,7 +64,8 @@ impl Stored {
                             return Ok((commands, next));
                         }
                         command.changes.retain(|(change, _)| caller.sees(&change.repository));
-                        (count, next) = (count + command.changes.len(), Some(command.index));
+                        count += command.changes.len();
+                        next = Some(command.index);
                         commands.push(command);
                     }
                     next = past.before;

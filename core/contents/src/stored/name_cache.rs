@@ -35,7 +35,12 @@ impl NameCache {
             let rest = &names[names.partition_point(|name| name.as_str() <= last)..];
             let enough = found.len() + limit + 1;
             for name in rest.iter().filter(|name| wanted(name)) {
-                if view.usage(name)?.manifests > 0 && found.insert(name) && found.len() == enough {
+                let is_deleted = view.usage(name)?.manifests == 0;
+                if is_deleted {
+                    continue;
+                }
+                let is_new = found.insert(name);
+                if is_new && found.len() == enough {
                     break;
                 }
             }
@@ -47,8 +52,8 @@ impl NameCache {
 
     /// Two sorted lists that together have all names, and may have deleted ones.
     fn names(&self, view: &View) -> Result<(Arc<[RepositoryName]>, Vec<RepositoryName>), Error> {
-        let kept = self.0.lock().clone();
-        if let Some((index, known)) = kept
+        let cached = self.0.lock().clone();
+        if let Some((index, known)) = cached
             && let Some(newer) = pushed_since(view, index)?
         {
             return Ok((known, newer.into_iter().collect()));

@@ -123,7 +123,7 @@ impl Stored {
             let this = self.clone();
             let recent = self.usage.clone();
             let calculating = self.local.detached("disk usage", async move {
-                let Ok(_alone) = recent.calculating.try_lock() else { return Ok(None) };
+                let Ok(_calculating) = recent.calculating.try_lock() else { return Ok(None) };
                 let usage = this.disk_usage().await?;
                 let known = Some((this.local.runtime.clock.monotonic(), usage.clone()));
                 *recent.known.lock() = known;
@@ -184,16 +184,18 @@ impl Stored {
         cached: &mut HashMap<RepositoryName, bool>,
     ) -> Result<DiskContent, Error> {
         let name = |position| path.iter().nth(position).unwrap_or_default().to_string_lossy();
-        let Ok(digest) = Digest::parse(&format!("{}:{}", name(2), name(4))) else {
+        let algorithm = name(2);
+        let hex = name(4);
+        let Ok(digest) = Digest::parse(&format!("{algorithm}:{hex}")) else {
             return Ok(DiskContent::Other);
         };
         let holders = view.blob_holders(&digest, None, HOLDERS_MAX)?;
         if holders.is_empty() {
             return Ok(DiskContent::Unreferenced);
         }
-        let mut is_cached =
+        let mut is_cache =
             |holder| *cached.entry(holder).or_insert_with_key(|name| self.evictor.is_cached(name));
-        let is_cached = holders.len() < HOLDERS_MAX && holders.into_iter().all(&mut is_cached);
+        let is_cached = holders.len() < HOLDERS_MAX && holders.into_iter().all(&mut is_cache);
         Ok(if is_cached { DiskContent::CachedImages } else { DiskContent::Images })
     }
 }

@@ -58,8 +58,10 @@ impl IndexedRepository {
             return Ok(*known);
         }
         let newest: Vec<Tag> = self.tags().take(CANDIDATES_MAX).cloned().collect();
-        let tag = describing_tag(view, name, &newest)?;
-        let category = tag.map(|tag| Category::of_tag(view, name, &tag)).transpose()?.flatten();
+        let category = match describing_tag(view, name, &newest)? {
+            Some(tag) => Category::of_tag(view, name, &tag)?,
+            None => None,
+        };
         Ok(*self.category.get_or_init(|| category))
     }
 }
@@ -79,30 +81,32 @@ impl Index {
     pub(super) fn update(&mut self, view: &View) -> Result<(), Error> {
         let totals = view.totals()?;
         let share = if totals.tags <= TAGS_MAX { TAGS_MAX } else { TAGS_MAX / totals.repositories.max(1) };
-        let kept = usize::try_from(share).unwrap_or(usize::MAX).clamp(1, TAGS_OF_ONE_MAX);
+        let tags_max = usize::try_from(share).unwrap_or(usize::MAX).clamp(1, TAGS_OF_ONE_MAX);
         let applied = self.applied.take().filter(|applied| *applied <= view.index());
-        if let Some(changes) = applied.map(|applied| changes_since(view, applied)).transpose()?.flatten() {
+        if let Some(applied) = applied
+            && let Some(changes) = changes_since(view, applied)?
+        {
             for (name, tags) in changes {
-                self.read(view, name, &tags, kept)?;
+                self.read(view, name, &tags, tags_max)?;
             }
         } else {
             *self = Self::default();
             for name in scan(|after, limit| view.repositories(after.map(RepositoryName::as_str), limit)) {
-                self.read(view, name?, &BTreeSet::new(), kept)?;
+                self.read(view, name?, &BTreeSet::new(), tags_max)?;
             }
         }
         self.applied = Some(view.index());
         Ok(())
     }
 
-    /// Reads a repository again, and keeps at most `kept` tags. If it is indexed already, only the `changed` tags are
-    /// read.
+    /// Reads a repository again, and keeps at most `tags_max` tags. If it is indexed already, only the `changed` tags
+    /// are read.
     fn read(
         &mut self,
         view: &View,
         name: RepositoryName,
         changed: &BTreeSet<Tag>,
-        kept: usize,
+        tags_max: usize,
     ) -> Result<(), Error> {
         let IndexedRepository { mut newest, mut has_older, .. } = self.remove(&name).unwrap_or_default();
         let usage = view.usage(&name)?;
@@ -111,7 +115,8 @@ impl Index {
         }
         newest.retain(|(_, tag)| !changed.contains(tag));
         if newest.is_empty() {
-            (newest, has_older) = (view.tag_times(&name)?, false);
+            newest = view.tag_times(&name)?;
+            has_older = false;
         } else {
             for tag in changed {
                 if let Some(digest) = view.tag(&name, tag)? {
@@ -120,9 +125,9 @@ impl Index {
             }
         }
         newest.retain(|(_, tag)| signature_subject(tag).is_none());
-        newest.sort_by(|one, other| other.cmp(one));
-        has_older |= newest.len() > kept;
-        newest.truncate(kept);
+        newest.sort_by(|a, b| b.cmp(a));
+        has_older |= newest.len() > tags_max;
+        newest.truncate(tags_max);
         newest.shrink_to_fit();
         let entry = IndexedRepository { bytes: usage.bytes, newest, has_older, category: OnceCell::new() };
         self.by_push.insert((Reverse(entry.pushed_ms()), name.clone()));
@@ -165,7 +170,8 @@ impl Index {
             places.sort_unstable();
             places.into_iter()
         };
-        if !prefixes.iter().any(String::is_empty) {
+        let covers_all_names = prefixes.iter().any(String::is_empty);
+        if !covers_all_names {
             let mut places = Vec::new();
             for prefix in prefixes {
                 for (name, entry) in
@@ -187,12 +193,16 @@ impl Index {
             ListOrder::Pushed => Box::new(self.by_push.range::<Place, _>(rest).cloned()),
             ListOrder::Size => Box::new(self.by_size.range::<Place, _>(rest).cloned()),
             ListOrder::Pulls | ListOrder::Name => {
+                // The pulled repositories come first. All others have rank 0, and follow by name.
                 let pulled =
                     sorted(pulls.iter().map(|(name, count)| (Reverse(*count), name.clone())).collect());
-                let first =
+                let first_name =
                     after.filter(|(rank, _)| *rank == Reverse(0)).map_or("", |(_, name)| name.as_str());
-                let others = self.starting_at(first).filter(move |(name, _)| !pulls.contains_key(name));
-                Box::new(pulled.chain(others.map(|(name, _)| (Reverse(0), name.clone())).filter(is_later)))
+                let never_pulled =
+                    self.starting_at(first_name).filter(move |(name, _)| !pulls.contains_key(name));
+                Box::new(
+                    pulled.chain(never_pulled.map(|(name, _)| (Reverse(0), name.clone())).filter(is_later)),
+                )
             }
         }
     }

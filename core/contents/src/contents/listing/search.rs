@@ -30,7 +30,8 @@ pub(super) struct Search<'a> {
 impl<'a> Search<'a> {
     /// A search without digests. `app:1.2` is two words.
     pub(super) fn of_names(text: &'a str) -> Self {
-        let words = text.split(|one: char| one.is_whitespace() || one == ':' || one == '@');
+        let words =
+            text.split(|character: char| character.is_whitespace() || character == ':' || character == '@');
         Self {
             words: words.filter(|word| !word.is_empty()).take(WORDS_MAX).collect(),
             content: HashMap::new(),
@@ -39,9 +40,10 @@ impl<'a> Search<'a> {
 
     pub(super) fn new(text: &'a str, view: &View) -> Result<Self, Error> {
         let mut search = Self::of_names(text);
-        if let Some(digits) =
-            search.words.last().filter(|word| word.len() >= DIGITS_MIN).map(|word| word.to_ascii_lowercase())
+        if let Some(word) = search.words.last()
+            && word.len() >= DIGITS_MIN
         {
+            let digits = word.to_ascii_lowercase();
             for kind in [ReferenceKind::Manifest, ReferenceKind::Blob] {
                 for (digest, repository) in view.holders_by_digits(kind, &digits, HOLDERS_MAX)? {
                     search.content.entry(repository).or_default().push((kind, digest));
@@ -74,11 +76,11 @@ impl<'a> Search<'a> {
                 found.push(tag.map_or(Reference::Digest(manifest), Reference::Tag));
             }
         }
-        let rest: Vec<&str> =
+        let tag_words: Vec<&str> =
             self.words.iter().copied().filter(|word| !contains(name.as_str(), word)).collect();
-        if found.is_empty() && !rest.is_empty() {
+        if found.is_empty() && !tag_words.is_empty() {
             // The index has only the newest tags. Older ones are found by their whole name.
-            if let [word] = rest[..]
+            if let [word] = tag_words[..]
                 && entry.has_older
                 && let Ok(tag) = Tag::parse(word)
                 && !entry.tags().any(|known| *known == tag)
@@ -86,7 +88,7 @@ impl<'a> Search<'a> {
             {
                 found.push(Reference::Tag(tag));
             }
-            let tags = entry.tags().filter(|tag| rest.iter().all(|word| contains(tag.as_str(), word)));
+            let tags = entry.tags().filter(|tag| tag_words.iter().all(|word| contains(tag.as_str(), word)));
             found.extend(tags.take(FOUND_MAX).cloned().map(Reference::Tag));
         }
         found.truncate(FOUND_MAX);
