@@ -108,7 +108,8 @@ impl Actor {
     pub fn note_deleted(tags: &[Tag]) {
         let Some(acting) = Self::current().acting else { return };
         let mut deleted = acting.deleted.lock();
-        let (named, more) = tags.split_at(tags.len().min(DELETED_MAX - deleted.tags.len()));
+        let room = DELETED_MAX - deleted.tags.len();
+        let (named, more) = tags.split_at(tags.len().min(room));
         deleted.tags.extend_from_slice(named);
         deleted.more += more.len();
     }
@@ -116,8 +117,9 @@ impl Actor {
     /// What [`Actor::note_deleted`] has noted, if anything.
     #[must_use]
     pub fn take_deleted(&self) -> Option<DeletedTags> {
-        Some(std::mem::take(&mut *self.acting.as_ref()?.deleted.lock()))
-            .filter(|deleted| !deleted.tags.is_empty())
+        let acting = self.acting.as_ref()?;
+        let deleted = std::mem::take(&mut *acting.deleted.lock());
+        if deleted.tags.is_empty() { None } else { Some(deleted) }
     }
 
     /// Runs `work` on behalf of this actor.

@@ -81,7 +81,7 @@ impl LargeManifests {
         if let Some(bytes) = self.recent.get(digest) {
             return Ok(bytes);
         }
-        let _alone = self.loading.lock().await;
+        let _loading = self.loading.lock().await;
         let bytes = match self.recent.get(digest) {
             Some(bytes) => bytes,
             None => load.await?,

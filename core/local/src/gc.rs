@@ -139,9 +139,9 @@ pub(crate) async fn run(
 ) {
     let Some(grace) = gc.upgrade().map(|gc| gc.local.settings.gc_grace) else { return };
     // Delay the first run: pushes may continue after a restart, but it is no longer known what they rely on.
-    let first = grace.clamp(INTERVAL_MIN, INTERVAL_MAX);
-    let mut interval = first;
-    let mut offset_ms = offset_ms(&runtime);
+    let start_delay = grace.clamp(INTERVAL_MIN, INTERVAL_MAX);
+    let mut interval = start_delay;
+    let mut offset_ms = clock_offset_ms(&runtime);
     let reporter = runtime.reporter();
     loop {
         let pause = runtime.clock.sleep(interval);
@@ -150,12 +150,13 @@ pub(crate) async fn run(
             return;
         }
         let Some((gc, fetcher)) = gc.upgrade().zip(fetcher.upgrade()) else { return };
-        let before_ms = std::mem::replace(&mut offset_ms, self::offset_ms(&runtime));
-        if offset_ms > before_ms + CLOCK_STEP_MAX_MS {
+        let previous_offset_ms = offset_ms;
+        offset_ms = clock_offset_ms(&runtime);
+        if offset_ms > previous_offset_ms + CLOCK_STEP_MAX_MS {
             // Skip this run: after the jump, content looks older than it is. This happens on a machine that gets the
             // time from the network after its start.
             tracing::info!("the clock jumped forward; garbage collection is paused for a while");
-            interval = first;
+            interval = start_delay;
             continue;
         }
         interval = (grace / 24).clamp(INTERVAL_MIN, INTERVAL_MAX);
@@ -163,7 +164,10 @@ pub(crate) async fn run(
             continue;
         }
         let collected = gc.run_once(&fetcher, Wait::Full, None, &mut Cursor::default()).await;
-        match collected.inspect(|_| reporter.set(None)) {
+        if collected.is_ok() {
+            reporter.set(None);
+        }
+        match collected {
             Ok(Collected { tags: 0, manifests: 0, blobs: 0, files: 0, .. }) => {}
             Ok(Collected { tags, manifests, blobs, files, bytes, .. }) => {
                 tracing::info!(tags, manifests, blobs, files, bytes, "removed unused content");
@@ -203,18 +207,17 @@ impl GarbageCollector {
     pub(crate) fn new(local: Arc<LocalStorage>, layers: Arc<Layers>) -> Self {
         let uses = Arc::new(UseTracker::new(local.clone()));
         let wanted = Wanted::default();
-        let (deleted, running, forecasting, known_space, deletion_problem, retention_ms) = Default::default();
         Self {
             local,
             layers,
             uses,
             wanted,
-            deleted,
-            running,
-            forecasting,
-            known_space,
-            deletion_problem,
-            retention_ms,
+            deleted: Mutex::default(),
+            running: tokio::sync::Mutex::default(),
+            forecasting: tokio::sync::Mutex::default(),
+            known_space: Mutex::default(),
+            deletion_problem: Mutex::default(),
+            retention_ms: Mutex::default(),
         }
     }
 
@@ -294,8 +297,9 @@ impl GarbageCollector {
         let now_ms = self.local.runtime.clock.unix_ms();
         let pause_ms = millis(push_pause(&self.local.settings));
         let uploads = self.open_uploads(Wait::None, now_ms).await?;
-        let is_wanted = |repository: &RepositoryName, by_push_ms: u64| {
-            by_push_ms > 0 && by_push_ms + pause_ms > now_ms || uploads.continues(repository, by_push_ms)
+        let is_wanted = |repository: &RepositoryName, last_request_ms: u64| {
+            let is_recent = last_request_ms > 0 && last_request_ms + pause_ms > now_ms;
+            is_recent || uploads.continues(repository, last_request_ms)
         };
         let view = self.local.view()?;
         let mut pushed = Vec::new();
@@ -367,7 +371,7 @@ impl GarbageCollector {
             *cursor = Cursor::Bin(None);
             *self.retention_ms.lock() = Some(self.local.runtime.clock.unix_ms());
         }
-        let _alone = self.running.lock().await;
+        let _running = self.running.lock().await;
         let mut run = Run { inquiry, ..Run::new(self, &**fetcher, wait, until, pruner.job.clone()).await? };
         run.done.tags = tags;
         if let Cursor::Bin(after) = cursor
@@ -426,10 +430,10 @@ impl GarbageCollector {
         let view = self.local.view()?.for_job(&job);
         let this = self.clone();
         let work = move || Forecast::new(&view, &this.local.settings(), &*fetcher, &this.uses.log).space();
-        let (mut space, loose) = self.local.runtime.blocking("forecast", work).await??;
-        job.begin_step("unreferenced files measured", Some(loose.len() as u64));
-        for page in loose.chunks(PAGE) {
-            let opening: Vec<_> = page.iter().map(|one| self.size_of(&one.digest).boxed()).collect();
+        let (mut space, orphans) = self.local.runtime.blocking("forecast", work).await??;
+        job.begin_step("unreferenced files measured", Some(orphans.len() as u64));
+        for page in orphans.chunks(PAGE) {
+            let opening: Vec<_> = page.iter().map(|orphan| self.size_of(&orphan.digest).boxed()).collect();
             let sizes: Vec<_> = stream::iter(opening).buffered(SIZES_AT_ONCE).collect().await;
             for (OrphanBlob { since_ms, .. }, size) in page.iter().zip(sizes) {
                 if let Some(size) = size {
@@ -460,7 +464,7 @@ impl GarbageCollector {
         let this = self.clone();
         let calculating = self.local.detached("forecast", async move {
             // Only one calculation runs at a time. Concurrent callers get the older result, if there is one.
-            let Ok(_alone) = this.forecasting.try_lock() else { return Ok(None) };
+            let Ok(_forecasting) = this.forecasting.try_lock() else { return Ok(None) };
             let space = this.space(fetcher).await?;
             let known = Some((this.local.runtime.clock.monotonic(), space.clone()));
             *this.known_space.lock() = known;
@@ -470,39 +474,39 @@ impl GarbageCollector {
         Ok(new.or(known.map(|(_, space)| space)))
     }
 
-    /// Deletes those files of a locked group that are orphans and due; returns their number and their bytes.
+    /// Deletes those files of a locked group that are orphans and due.
     async fn delete_files(
         &self,
-        _alone: RwLockWriteGuard<'_, ()>,
+        _group_lock: RwLockWriteGuard<'_, ()>,
         digests: &[Digest],
         is_due: impl Fn(&OrphanBlob) -> bool,
-    ) -> Result<(u64, u64), Error> {
+    ) -> Result<DeletedFiles, Error> {
         // Without a quorum, the command that links an upload may already be in the cluster's log, and take effect
         // later.
         let may_be_linked = matches!(self.local.writable(), Err(Error::Unavailable(_)));
         let view = self.local.view()?;
-        let mut loose = Vec::new();
+        let mut deletable = Vec::new();
         for digest in digests {
-            if view.orphan(digest)?.is_some_and(|entry| is_due(&entry) && !(entry.expected && may_be_linked))
-                && !view.bin().keeps_file(digest)?
-            {
-                loose.push(digest.clone());
+            let Some(orphan) = view.orphan(digest)? else { continue };
+            let awaits_link = orphan.expected && may_be_linked;
+            if is_due(&orphan) && !awaits_link && !view.bin().keeps_file(digest)? {
+                deletable.push(digest.clone());
             }
         }
         drop(view);
-        let bytes = self.local.blobs.delete(&loose).await.inspect_err(|error| {
+        let bytes = self.local.blobs.delete(&deletable).await.inspect_err(|error| {
             let problem = error.to_string();
             *self.deletion_problem.lock() = Some(problem);
         })?;
-        self.layers.forget(&loose).await?;
-        let forgetting = loose.iter().map(|digest| {
+        self.layers.forget(&deletable).await?;
+        let forgetting = deletable.iter().map(|digest| {
             self.local.note_present(digest);
             self.local.submit(Command::ForgetBlob { digest: digest.clone() })
         });
         for forgotten in join_all(forgetting).await {
             forgotten??;
         }
-        Ok((loose.len() as u64, bytes))
+        Ok(DeletedFiles { files: deletable.len() as u64, bytes })
     }
 
     /// Renews the content's entry in the list of unused content, so that removals that were decided earlier have no
@@ -552,6 +556,13 @@ impl GarbageCollector {
     }
 }
 
+/// The number and the total size of files that were deleted.
+#[derive(Default)]
+struct DeletedFiles {
+    files: u64,
+    bytes: u64,
+}
+
 /// The unfinished uploads of this node.
 struct OpenUploads {
     began_ms: HashMap<RepositoryName, Vec<u64>>,
@@ -559,10 +570,11 @@ struct OpenUploads {
 }
 
 impl OpenUploads {
-    /// Whether an upload may belong to a push that made a request at `by_push_ms`, because it began within the pause.
-    fn continues(&self, repository: &RepositoryName, by_push_ms: u64) -> bool {
-        let mut began = self.began_ms.get(repository).into_iter().flatten();
-        by_push_ms > 0 && began.any(|began_ms| *began_ms <= by_push_ms + self.pause_ms)
+    /// Whether an upload may belong to a push that made a request at `last_request_ms`, because it began within the
+    /// pause.
+    fn continues(&self, repository: &RepositoryName, last_request_ms: u64) -> bool {
+        let Some(began) = self.began_ms.get(repository) else { return false };
+        last_request_ms > 0 && began.iter().any(|began_ms| *began_ms <= last_request_ms + self.pause_ms)
     }
 }
 
@@ -603,7 +615,8 @@ impl<'a> Run<'a> {
         Ok(Self { gc, local, fetcher, wait, until, now_ms, uploads, absent, inquiry, signed, done, job })
     }
 
-    fn is_over(&self) -> bool {
+    /// Whether the time of the run is up, or the node is stopping.
+    fn must_stop(&self) -> bool {
         self.until.is_some_and(|until| self.local.runtime.clock.monotonic() >= until)
             || self.local.stopping().is_requested()
     }
@@ -633,7 +646,8 @@ impl<'a> Run<'a> {
             if !has_ended || !*has_removed {
                 return Ok(has_ended);
             }
-            (*after, *has_removed) = (None, false);
+            *after = None;
+            *has_removed = false;
         }
     }
 
@@ -685,7 +699,7 @@ impl<'a> Run<'a> {
             }
             self.job.advance(page.len());
             *after = Some((last.repository.clone(), last.digest.clone()));
-            if self.is_over() {
+            if self.must_stop() {
                 return Ok(false);
             }
         }
@@ -728,15 +742,20 @@ impl<'a> Run<'a> {
         let settings = &*self.local.settings();
         let pause_ms = millis(push_pause(settings));
         let Some(due_ms) = due_ms(settings, self.fetcher, unused, pulled_ms) else { return false };
-        let graceful = unused.kind == ReferenceKind::Blob || unused.cause == UnusedCause::Released;
+        // `Wait::None` skips the grace period, but not the time for which untagged manifests are kept.
+        let has_only_grace_period =
+            unused.kind == ReferenceKind::Blob || unused.cause == UnusedCause::Released;
         let wanted_ms = self.gc.wanted.last(&unused.repository, &unused.digest);
         let pushed_ms = if unused.cause == UnusedCause::Pushed { unused.since_ms } else { 0 };
-        let by_push_ms = wanted_ms.max(pushed_ms);
-        let is_time = match self.wait {
-            Wait::None if graceful => by_push_ms == 0 || by_push_ms + pause_ms <= self.now_ms,
+        // The last request of a push for this content; 0 if there was none.
+        let last_request_ms = wanted_ms.max(pushed_ms);
+        let has_waited_enough = match self.wait {
+            Wait::None if has_only_grace_period => {
+                last_request_ms == 0 || last_request_ms + pause_ms <= self.now_ms
+            }
             _ => due_ms <= self.now_ms,
         };
-        is_time && !self.uploads.continues(&unused.repository, by_push_ms)
+        has_waited_enough && !self.uploads.continues(&unused.repository, last_request_ms)
     }
 
     /// Drops from `due` what pushes at other members rely on. A run with a grace period need not ask: those pushes
@@ -755,11 +774,11 @@ impl<'a> Run<'a> {
     async fn remove_all(&mut self, mut due: Vec<Unused>) -> Result<usize, Error> {
         self.spare_wanted_elsewhere(&mut due).await;
         let settings = &self.local.settings;
-        let since_last = match self.wait {
+        let protected_for = match self.wait {
             Wait::Full => settings.gc_grace,
             Wait::None => push_pause(settings),
         };
-        let until_ms = self.now_ms.saturating_sub(millis(since_last));
+        let until_ms = self.now_ms.saturating_sub(millis(protected_for));
         let paused_ms = self.now_ms.saturating_sub(millis(push_pause(settings)));
         self.remove_unless_wanted(due, until_ms, paused_ms).await
     }
@@ -774,29 +793,29 @@ impl<'a> Run<'a> {
     ) -> Result<usize, Error> {
         let view = self.local.view()?;
         let wanted = &self.gc.wanted;
-        let is_used = |Unused { repository, digest, kind, .. }: &Unused| -> Result<bool, Error> {
-            Ok(match kind {
+        let mut used = Vec::new();
+        for Unused { repository, digest, kind, .. } in &due {
+            used.push(match kind {
                 ReferenceKind::Blob => view.referenced_by(repository, digest)?.is_some(),
                 ReferenceKind::Manifest => view.keeper(repository, digest)?.is_some(),
-            })
-        };
-        let used = due.iter().map(is_used).collect::<Result<Vec<_>, _>>()?;
+            });
+        }
         drop(view);
-        // Content that is in use again is only taken off the list, so it is not hidden from pushes meanwhile.
-        let due: Vec<Unused> = due
-            .into_iter()
-            .zip(used)
-            .filter(|(unused, is_used)| {
-                *is_used || wanted.begin_removal(&unused.repository, &unused.digest, until_ms, paused_ms)
-            })
-            .map(|(unused, _)| unused)
-            .collect();
-        let removing = due.iter().map(|unused| {
+        let mut removable = Vec::new();
+        for (unused, is_used) in due.into_iter().zip(used) {
+            // Content that is in use again is only taken off the list, so it is not hidden from pushes meanwhile.
+            if is_used || wanted.begin_removal(&unused.repository, &unused.digest, until_ms, paused_ms) {
+                removable.push(unused);
+            }
+        }
+        let removing = removable.iter().map(|unused| {
             let Unused { repository, digest, kind, since_ms, .. } = unused.clone();
             self.local.submit(Command::RemoveUnused { repository, digest, kind, since_ms })
         });
         let answers = join_all(removing).await;
-        due.iter().for_each(|unused| wanted.end_removal(&unused.repository, &unused.digest));
+        for unused in &removable {
+            wanted.end_removal(&unused.repository, &unused.digest);
+        }
         let mut removed = 0;
         for answer in answers {
             for event in answer?? {
@@ -846,7 +865,7 @@ pub fn due_ms(
 }
 
 /// The difference between the wall clock and the monotonic clock.
-fn offset_ms(runtime: &Runtime) -> u64 {
+fn clock_offset_ms(runtime: &Runtime) -> u64 {
     runtime.clock.unix_ms().saturating_sub(millis(runtime.clock.monotonic()))
 }
 

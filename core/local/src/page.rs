@@ -65,7 +65,9 @@ pub fn scan<T>(
     read: impl Fn(Option<&T>, usize) -> Result<Vec<T>, LedgerError>,
 ) -> impl Iterator<Item = Result<T, LedgerError>> {
     let pages = successors(Some(read(None, SCANNED_AT_ONCE)), move |page| {
-        Some(read(Some(page.as_ref().ok()?.last()?), SCANNED_AT_ONCE))
+        let rows = page.as_ref().ok()?;
+        let last_row = rows.last()?;
+        Some(read(Some(last_row), SCANNED_AT_ONCE))
     });
     pages.flat_map(|page| {
         page.map_or_else(|error| vec![Err(error)], |rows| rows.into_iter().map(Ok).collect())

@@ -46,13 +46,26 @@ pub struct Quotas {
     pub volumes: OnceLock<Weak<dyn VolumeStorage>>,
 }
 
-/// Identifies a counter of bytes: the position of a quota, and the repository if each repository has its own limit.
-type Pool = (usize, Option<RepositoryName>);
+/// Identifies a counter of bytes.
+#[derive(PartialEq, Eq, Hash)]
+struct Pool {
+    /// The position of the quota in [`Quotas::rules`].
+    rule: usize,
+    /// The repository, if each has its own limit.
+    repository: Option<RepositoryName>,
+}
+
+/// Whether a cached sum over repositories may be used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SumSource {
+    Cache,
+    Ledger,
+}
 
 #[derive(Default)]
 struct State {
     /// Whether the uploads that existed at the start are counted.
-    loaded: bool,
+    is_loaded: bool,
     /// The repositories of open uploads, and their bytes.
     uploads: HashMap<UploadId, (RepositoryName, u64)>,
     reserved: HashMap<Pool, u64>,
@@ -112,8 +125,17 @@ impl Quotas {
         self.rules.load().iter().any(|rule| rule.covers(to) && !rule.covers(from))
     }
 
-    /// Ends an upload. With `kept`, its bytes now belong to the repository.
-    pub(crate) fn release(&self, id: &UploadId, kept: bool) {
+    /// Ends an upload whose bytes now belong to the repository.
+    pub(crate) fn commit(&self, id: &UploadId) {
+        self.end_upload(id, true);
+    }
+
+    /// Ends an upload whose bytes are gone.
+    pub(crate) fn release(&self, id: &UploadId) {
+        self.end_upload(id, false);
+    }
+
+    fn end_upload(&self, id: &UploadId, is_stored: bool) {
         if self.rules.load().is_empty() {
             return;
         }
@@ -121,7 +143,7 @@ impl Quotas {
         let Some((repository, bytes)) = state.uploads.remove(id) else { return };
         for pool in self.pools(&repository) {
             state.release(&pool, bytes);
-            if kept {
+            if is_stored {
                 state.add(&pool, bytes);
             }
         }
@@ -131,7 +153,9 @@ impl Quotas {
     pub fn added(&self, repository: &RepositoryName, bytes: u64) {
         if !self.rules.load().is_empty() {
             let mut state = self.state.lock();
-            self.pools(repository).iter().for_each(|pool| state.add(pool, bytes));
+            for pool in self.pools(repository) {
+                state.add(&pool, bytes);
+            }
         }
     }
 
@@ -143,7 +167,9 @@ impl Quotas {
     fn pools(&self, repository: &RepositoryName) -> Vec<Pool> {
         let rules = self.rules.load();
         let matching = rules.iter().enumerate().filter(|(_, rule)| rule.covers(repository));
-        matching.map(|(number, rule)| (number, rule.each.then(|| repository.clone()))).collect()
+        matching
+            .map(|(number, rule)| Pool { rule: number, repository: rule.each.then(|| repository.clone()) })
+            .collect()
     }
 
     /// Fails if another `bytes` in a repository would exceed a quota. `stored` of them are new on this node.
@@ -202,6 +228,7 @@ impl Quotas {
             let in_volumes: u64 = volumes.values().map(|volume| volume.size).sum();
             let mut largest = volumes.values().map(|volume| volume.size).max().unwrap_or(0);
             let mut sum = in_volumes;
+            // The bytes of snapshots that the sizes of their volumes include already.
             let mut all_covered = 0;
             each_usage(&view, quota, &mut |repository, usage| {
                 let volume = volumes.get(repository);
@@ -213,15 +240,13 @@ impl Quotas {
             })?;
             let state = self.state.lock();
             let mut reserved =
-                state.reserved.iter().filter(|((rule, _), _)| Some(*rule) == number).map(|(_, bytes)| *bytes);
-            let used = match quota.each {
-                true => largest.max(reserved.max().unwrap_or(0)),
-                false if is_all(quota) => {
-                    view.totals()?.bytes.saturating_sub(all_covered)
-                        + in_volumes
-                        + reserved.next().unwrap_or(0)
-                }
-                false => sum + reserved.next().unwrap_or(0),
+                state.reserved.iter().filter(|(pool, _)| Some(pool.rule) == number).map(|(_, bytes)| *bytes);
+            let used = if quota.each {
+                largest.max(reserved.max().unwrap_or(0))
+            } else if is_for_whole_node(quota) {
+                view.totals()?.bytes.saturating_sub(all_covered) + in_volumes + reserved.next().unwrap_or(0)
+            } else {
+                sum + reserved.next().unwrap_or(0)
             };
             uses.push(QuotaUse { quota: quota.clone(), used });
         }
@@ -230,12 +255,13 @@ impl Quotas {
 
     /// Counts the uploads that existed before the start, once.
     async fn load_uploads(&self) -> Result<(), Error> {
-        if self.state.lock().loaded {
+        if self.state.lock().is_loaded {
             return Ok(());
         }
         let uploads = self.local.blobs.uploads().await?;
         let mut state = self.state.lock();
-        if !std::mem::replace(&mut state.loaded, true) {
+        if !state.is_loaded {
+            state.is_loaded = true;
             for upload in uploads {
                 // A running upload has reserved its bytes since the quotas were replaced.
                 if state.uploads.contains_key(&upload.id) || interrupted::digest_of(&upload).is_some() {
@@ -257,7 +283,7 @@ impl Quotas {
             Err(StoreError::UploadUnknown) => {}
             Err(error) => return Err(error.into()),
         }
-        self.release(id, false);
+        self.release(id);
         Ok(())
     }
 
@@ -283,7 +309,7 @@ impl Quotas {
             }
         }
         let mut uploads = self.local.blobs.uploads().await?;
-        uploads.retain(|one| one.offset > 0 && shares_quota(&one.repository));
+        uploads.retain(|upload| upload.offset > 0 && shares_quota(&upload.repository));
         for upload in self.local.open_uploads.abandoned(uploads) {
             self.discard(&upload.id).await?;
             reserved = self.reserve(repository, purpose, bytes, stored);
@@ -304,71 +330,78 @@ impl Quotas {
     ) -> Result<(), Error> {
         let mut state = self.state.lock();
         let upload = if let Purpose::Upload(id) = purpose { Some(id) } else { None };
-        let held = upload.and_then(|id| state.uploads.get(id)).map_or(0, |(_, held)| *held);
-        let more = bytes.saturating_sub(held);
-        let stored = stored.saturating_sub(held);
+        let already_reserved = upload.and_then(|id| state.uploads.get(id)).map_or(0, |(_, size)| *size);
+        let added = bytes.saturating_sub(already_reserved);
+        let added_to_node = stored.saturating_sub(already_reserved);
         let pools = self.pools(repository);
         let rules = self.rules.load();
         for pool in &pools {
-            let quota = &rules[pool.0];
-            let more = if is_all(quota) { stored } else { more };
+            let quota = &rules[pool.rule];
+            let needed = if is_for_whole_node(quota) { added_to_node } else { added };
             let mut volumes = self.volumes_of(quota);
             volumes.retain(|volume| !quota.each || volume.repository == *repository);
             let reserved = state.reserved.get(pool).copied().unwrap_or(0)
                 + volumes.iter().map(|volume| volume.size).sum::<u64>();
-            if self.used(&mut state, pool, quota, false)? + reserved + more <= quota.bytes {
+            if self.used(&mut state, pool, quota, SumSource::Cache)? + reserved + needed <= quota.bytes {
                 continue;
             }
             // Sum up again before refusing: content may have been deleted since the sum was cached.
-            let mut used = self.used(&mut state, pool, quota, true)?;
-            let mut charged = more;
+            let mut used = self.used(&mut state, pool, quota, SumSource::Ledger)?;
+            let mut charged = needed;
             let view = self.local.view()?;
-            let mut counted = reserved;
+            let mut uncovered_reserved = reserved;
             // The size of a volume also pays for its snapshots, so do not count their bytes twice.
             for volume in &volumes {
                 let stored = view.usage(&volume.repository)?.bytes;
                 let uploads = state.uploads.values().filter(|(other, _)| *other == volume.repository);
                 let arriving = uploads.map(|(_, bytes)| bytes).sum::<u64>();
-                let left = volume.covered().saturating_sub(stored);
+                // The bytes that the repository of the volume can still receive without counting.
+                let allowance = volume.covered().saturating_sub(stored);
                 used = used.saturating_sub(stored.min(volume.covered()));
-                counted = counted.saturating_sub(arriving.min(left));
+                uncovered_reserved = uncovered_reserved.saturating_sub(arriving.min(allowance));
                 if volume.repository == *repository && purpose != Purpose::Volume {
-                    charged = more.saturating_sub(left.saturating_sub(arriving));
+                    charged = needed.saturating_sub(allowance.saturating_sub(arriving));
                 }
             }
-            if used + counted + charged > quota.bytes {
-                let unfinished = state.reserved.get(pool).map_or(0, |all| all.saturating_sub(held));
-                return Err(Error::QuotaExceeded(refusal(quota, repository, used + counted, unfinished)));
+            if used + uncovered_reserved + charged > quota.bytes {
+                let unfinished =
+                    state.reserved.get(pool).map_or(0, |all| all.saturating_sub(already_reserved));
+                return Err(Error::QuotaExceeded(refusal(
+                    quota,
+                    repository,
+                    used + uncovered_reserved,
+                    unfinished,
+                )));
             }
         }
         if let Some(id) = upload {
             for pool in pools {
-                *state.reserved.entry(pool).or_default() += more;
+                *state.reserved.entry(pool).or_default() += added;
             }
-            state.uploads.insert(id.clone(), (repository.clone(), held + more));
+            state.uploads.insert(id.clone(), (repository.clone(), already_reserved + added));
         }
         Ok(())
     }
 
     /// The stored bytes. The view is created under the lock, so that it contains the uploads that have just ended.
-    fn used(&self, state: &mut State, pool: &Pool, quota: &Quota, anew: bool) -> Result<u64, Error> {
+    fn used(&self, state: &mut State, pool: &Pool, quota: &Quota, source: SumSource) -> Result<u64, Error> {
         let view = self.local.view()?;
-        if let Some(repository) = &pool.1 {
+        if let Some(repository) = &pool.repository {
             return Ok(view.usage(repository)?.bytes);
         }
-        if is_all(quota) {
+        if is_for_whole_node(quota) {
             return Ok(view.totals()?.bytes);
         }
         let now = self.local.runtime.clock.monotonic();
-        if let Some(sum) = state.sums.get(&pool.0)
-            && !anew
+        if let Some(sum) = state.sums.get(&pool.rule)
+            && source == SumSource::Cache
             && now < sum.at + SUM_USED_FOR
         {
             return Ok(sum.bytes);
         }
         let mut bytes = 0;
         each_usage(&view, quota, &mut |_, usage| bytes += usage.bytes)?;
-        state.sums.insert(pool.0, Sum { bytes, at: now });
+        state.sums.insert(pool.rule, Sum { bytes, at: now });
         Ok(bytes)
     }
 }
@@ -406,14 +439,14 @@ impl State {
 
     /// Adds new bytes to a cached sum.
     fn add(&mut self, pool: &Pool, bytes: u64) {
-        if let Some(sum) = self.sums.get_mut(&pool.0) {
+        if let Some(sum) = self.sums.get_mut(&pool.rule) {
             sum.bytes += bytes;
         }
     }
 }
 
 /// Whether a quota applies to the whole node.
-fn is_all(quota: &Quota) -> bool {
+fn is_for_whole_node(quota: &Quota) -> bool {
     quota.repositories.iter().any(|pattern| pattern.as_str() == "**")
 }
 
@@ -425,7 +458,9 @@ fn each_usage(
     for (position, pattern) in quota.repositories.iter().enumerate() {
         view.usages(pattern.literal_prefix(), &mut |repository, usage| {
             // A repository that matches several patterns counts once.
-            if quota.repositories.iter().position(|one| one.matches(repository.as_str())) == Some(position) {
+            let first_match =
+                quota.repositories.iter().position(|pattern| pattern.matches(repository.as_str()));
+            if first_match == Some(position) {
                 visit(repository, &usage);
             }
             ControlFlow::Continue(())
@@ -443,10 +478,12 @@ fn refusal(quota: &Quota, repository: &RepositoryName, used: u64, unfinished: u6
         ),
     };
     let name = quota.name();
-    let (of, limit) = match quota.each {
-        true => (repository.as_str(), "one repository"),
-        false if is_all(quota) => ("this registry", "all repositories"),
-        false => (name.as_str(), "them together"),
+    let (of, limit) = if quota.each {
+        (repository.as_str(), "one repository")
+    } else if is_for_whole_node(quota) {
+        ("this registry", "all repositories")
+    } else {
+        (name.as_str(), "them together")
     };
     format!(
         "the quota of {of} is used up: {} of {} for {limit}; delete images that are not needed (`dockless prune` with \

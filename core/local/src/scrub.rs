@@ -22,10 +22,10 @@ use crate::storage::LocalStorage;
 const BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// How often the task checks whether a pass is due; also its delay after the start.
-const LOOK_EVERY: Duration = Duration::from_secs(600);
+const CHECK_EVERY: Duration = Duration::from_secs(600);
 
 /// The progress is stored after this many blobs.
-const NOTED_EVERY: usize = 100;
+const SAVED_EVERY: usize = 100;
 
 /// Blobs up to this size are read several at a time, because in a bucket their round trips take most of the time.
 const SMALL_BYTES_MAX: u64 = 256 << 10;
@@ -92,7 +92,7 @@ pub(crate) async fn run(
 ) {
     let reporter = runtime.reporter();
     loop {
-        let pause = runtime.clock.sleep(LOOK_EVERY);
+        let pause = runtime.clock.sleep(CHECK_EVERY);
         futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
         let parts = scrubber.upgrade().zip(fetcher.upgrade());
         let Some((scrubber, fetcher)) = parts else { return };
@@ -134,13 +134,17 @@ impl Scrubber {
     pub async fn status(&self) -> Result<ScrubStatus, Error> {
         let mut status = self.read_status().await?;
         // Add the blobs that requests found damaged: requests find most damage before the scrub does.
-        self.local.all_missing().iter().for_each(|digest| status.note_damaged(digest));
+        for digest in self.local.all_missing() {
+            status.note_damaged(&digest);
+        }
         let mut checks = Vec::new();
         for digest in std::mem::take(&mut status.damaged) {
             if !self.local.view()?.blob_holders(&digest, None, 1)?.is_empty() {
-                checks.push(
-                    async move { (self.local.has_file(&digest).await != Ok(true)).then_some(digest) }.boxed(),
-                );
+                let digest_if_damaged = async move {
+                    let is_repaired = self.local.has_file(&digest).await == Ok(true);
+                    if is_repaired { None } else { Some(digest) }
+                };
+                checks.push(digest_if_damaged.boxed());
             }
         }
         let checked: Vec<_> = stream::iter(checks).buffered(SMALL_AT_ONCE).collect().await;
@@ -165,7 +169,7 @@ impl Scrubber {
         job.begin_step("blobs verified", Some(self.local.view()?.totals()?.blobs));
         job.advance(usize::try_from(status.blobs).unwrap_or(0));
         loop {
-            let mut page = self.local.view()?.blobs(status.after.as_ref(), NOTED_EVERY)?;
+            let mut page = self.local.view()?.blobs(status.after.as_ref(), SAVED_EVERY)?;
             let Some((last, _)) = page.last().cloned() else { break };
             // Only the leader verifies the blobs in a shared bucket, so that each is downloaded once.
             if self.local.membership().is_some_and(|membership| !membership.leads()) {
@@ -214,9 +218,12 @@ impl Scrubber {
     /// Counts a failure at a blob. Returns whether to skip the blob, which would otherwise end every pass.
     fn gives_up(&self, digest: &Digest) -> bool {
         let mut failing = self.failing.lock();
-        let earlier = failing.take().filter(|(failed, _)| failed == digest).map_or(0, |(_, count)| count);
-        *failing = Some((digest.clone(), earlier + 1));
-        earlier + 1 >= ATTEMPTS_MAX
+        let attempts = match failing.take() {
+            Some((failed, count)) if failed == *digest => count + 1,
+            _ => 1,
+        };
+        *failing = Some((digest.clone(), attempts));
+        attempts >= ATTEMPTS_MAX
     }
 
     /// Counts a blob that was read, or tries to replace a damaged or missing blob from a source.

@@ -129,7 +129,7 @@ impl StorageSettings {
         }
         rules.extend(of_owners);
         // A tag stays if any of the rules keeps it.
-        rules.into_iter().reduce(|one, other| one.or(other, untagged_for))
+        rules.into_iter().reduce(|merged, rule| merged.or(rule, untagged_for))
     }
 
     /// All retention rules.
@@ -199,7 +199,7 @@ impl Retention {
         self.keep.pulled_within = self.keep.pulled_within.max(other.keep.pulled_within);
         self.keep.untagged_for = match (self.keep.untagged_for, other.keep.untagged_for) {
             (None, None) => None,
-            (one, other) => Some(one.unwrap_or(untagged_for).max(other.unwrap_or(untagged_for))),
+            (a, b) => Some(a.unwrap_or(untagged_for).max(b.unwrap_or(untagged_for))),
         };
         self.keep.tags.extend(other.keep.tags);
         self

@@ -304,9 +304,12 @@ impl LocalStorage {
 
     /// Refuses on a cluster member whose ledger may lack acknowledged changes.
     pub fn follows_cluster(&self) -> Result<(), Error> {
-        match self.ledger.is_replicated().then(|| self.ledger.check()) {
-            None | Some(Ok(()) | Err(LedgerError::Full)) => Ok(()),
-            Some(Err(error)) => Err(error.into()),
+        if !self.ledger.is_replicated() {
+            return Ok(());
+        }
+        match self.ledger.check() {
+            Ok(()) | Err(LedgerError::Full) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 }

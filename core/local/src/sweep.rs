@@ -56,7 +56,7 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, E
     let uploads = local.blobs.uploads().await?;
     // Release the quota of uploads that ended unexpectedly, for example because the disk failed.
     for id in counted.iter().filter(|id| uploads.iter().all(|upload| upload.id != **id)) {
-        quotas.release(id, false);
+        quotas.release(id);
     }
     for upload in uploads {
         let kept_ms = match interrupted::digest_of(&upload) {
@@ -72,7 +72,7 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, E
         match local.blobs.cancel(&upload.id).await {
             Ok(()) => {
                 dropped += 1;
-                quotas.release(&upload.id, false);
+                quotas.release(&upload.id);
                 local.statistics.upload(UploadStep::Expired);
                 tracing::debug!(id = %upload.id, repository = %upload.repository, "deleting an expired upload");
             }
@@ -82,5 +82,8 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, E
         }
     }
     // An upload that cannot be deleted does not keep the others from being deleted.
-    failed.map_or(Ok(dropped), |error| Err(error.into()))
+    match failed {
+        Some(error) => Err(error.into()),
+        None => Ok(dropped),
+    }
 }

@@ -22,7 +22,7 @@ use crate::storage::open_uploads::TrackedWriter;
 pub const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// The abandoned uploads that one request cancels to make room.
-const GIVING_WAY_MAX: usize = 16;
+const CANCELLED_MAX: usize = 16;
 
 /// Receives blobs from clients.
 pub struct Uploads {
@@ -49,7 +49,7 @@ impl Uploads {
                 hint,
                 resumable: true,
             };
-            let _place = self.take_place(caller).await?;
+            let _slot = self.take_slot(caller).await?;
             let id = self.local.blobs.begin(upload).await?;
             self.local.open_uploads.note_begun(&id, caller.consumer());
             self.local.statistics.upload(UploadStep::Begun);
@@ -59,24 +59,25 @@ impl Uploads {
 
     /// Takes a slot for an upload within the caller's share. If none is free, cancels abandoned uploads: the caller's
     /// own if there are any, or else those of other clients.
-    async fn take_place(&self, caller: &Caller) -> Result<Lease, Error> {
+    async fn take_slot(&self, caller: &Caller) -> Result<Lease, Error> {
         let open = &self.local.open_uploads;
         let consumer = caller.consumer();
-        let mut may_discard = true;
+        let mut has_discarded = false;
         loop {
-            let mut own = self.local.blobs.uploads().await?;
-            let in_use = open.keep_own(&mut own, caller);
-            if let Some(place) = open.pool.take_beside(in_use, &consumer, 1) {
-                return Ok(place);
+            let mut own_uploads = self.local.blobs.uploads().await?;
+            let in_use = open.keep_own(&mut own_uploads, caller);
+            if let Some(slot) = open.pool.take_beside(in_use, &consumer, 1) {
+                return Ok(slot);
             }
-            let mut abandoned = open.abandoned(own);
+            let mut abandoned = open.abandoned(own_uploads);
             if abandoned.is_empty() && !open.pool.exceeds_any_share(in_use.own + 1) {
                 abandoned = open.abandoned(self.local.blobs.uploads().await?);
             }
-            if abandoned.is_empty() || !std::mem::take(&mut may_discard) {
+            if abandoned.is_empty() || has_discarded {
                 return Err(open.pool.refuse(&consumer).into());
             }
-            abandoned.truncate(GIVING_WAY_MAX);
+            has_discarded = true;
+            abandoned.truncate(CANCELLED_MAX);
             self.discard(&abandoned).await?;
         }
     }
@@ -105,9 +106,12 @@ impl Uploads {
         id: &'a UploadId,
     ) -> BoxFuture<'a, Result<UploadStatus, Error>> {
         Box::pin(async move {
-            let unknown = || match caller.is_expired() {
-                true => Error::Denied("the token has expired: ask for a new one".to_owned()),
-                false => Error::BlobUploadUnknown,
+            let unknown = || {
+                if caller.is_expired() {
+                    Error::Denied("the token has expired: ask for a new one".to_owned())
+                } else {
+                    Error::BlobUploadUnknown
+                }
             };
             match self.local.blobs.upload(id).await {
                 Ok(status)
@@ -172,10 +176,10 @@ impl Uploads {
             let _request = self.local.open_uploads.begin_request(id);
             let size = match self.local.store_upload(id, digest, Some(repository)).await {
                 Ok(size) => size,
-                Err(error) => return Err(self.refuse_seal(id, error).await),
+                Err(error) => return Err(self.cancel_if_mismatched(id, error).await),
             };
             self.local.index_duties.build_here(digest);
-            self.quotas.release(id, true);
+            self.quotas.commit(id);
             self.gc.upload_finished(repository, began_ms)?;
             self.local.statistics.upload(UploadStep::Finished);
             self.local.statistics.push(Content::Blob);
@@ -237,7 +241,7 @@ impl Uploads {
         let repository = repository.clone();
         let digest = digest.clone();
         let work = async move {
-            let _bringing = local.file_lock(&digest).read().await;
+            let _file_lock = local.file_lock(&digest).read().await;
             local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
             let size = bytes.len() as u64;
             local.blobs.store(&digest, bytes).await?;
@@ -269,7 +273,7 @@ impl Uploads {
             let repository = repository.clone();
             let digest = digest.clone();
             let work = async move {
-                let _bringing = local.file_lock(&digest).read().await;
+                let _file_lock = local.file_lock(&digest).read().await;
                 local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
                 let Some(size) = local.blobs.take_over(&digest).await? else { return Ok(None) };
                 local.note_present(&digest);
@@ -295,17 +299,17 @@ impl Uploads {
             self.local.writable()?;
             self.upload(caller, repository, id).await?;
             self.local.blobs.cancel(id).await?;
-            self.quotas.release(id, false);
+            self.quotas.release(id);
             self.local.statistics.upload(UploadStep::Cancelled);
             Ok(())
         })
     }
 
     /// Deletes the upload if `error` says that its bytes have another digest. Returns `error`.
-    async fn refuse_seal(&self, id: &UploadId, error: Error) -> Error {
+    async fn cancel_if_mismatched(&self, id: &UploadId, error: Error) -> Error {
         if let Error::DigestInvalid(_) = &error {
             self.local.statistics.upload(UploadStep::Mismatched);
-            self.quotas.release(id, false);
+            self.quotas.release(id);
             if let Err(cause) = self.local.blobs.cancel(id).await {
                 tracing::debug!(%id, %cause, "deleting an upload with a wrong digest failed; it will expire");
             }

@@ -51,6 +51,15 @@ pub struct LocalBin {
     fetcher: Arc<dyn Fetch>,
 }
 
+/// What the bin of one repository holds.
+#[derive(Default)]
+struct BinSize {
+    /// The time of the latest deletion.
+    latest_ms: u64,
+    /// Roughly the bytes that only the bin keeps.
+    bytes: u64,
+}
+
 /// Whether content is removed although it was pulled, or asked for, a short time ago.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfUsed {
@@ -117,7 +126,7 @@ impl Run<'_> {
             let mut due = Vec::from_iter(due.map(|entry| (entry.repository, entry.digest)));
             due.dedup();
             forget_all(self.local, due, until_ms).await?;
-            if self.is_over() {
+            if self.must_stop() {
                 return Ok(false);
             }
             tokio::task::yield_now().await;
@@ -252,8 +261,8 @@ impl LocalBin {
             let select = move || content_to_purge(&view, &name, &roots, parts);
             let (content, needed) = self.local.runtime.blocking("read the bin", select).await??;
             let unneeded = &content - &needed;
-            let going = &unneeded | &images;
-            forget(&self.local, repository, &going, u64::MAX).await?;
+            let purged = &unneeded | &images;
+            forget(&self.local, repository, &purged, u64::MAX).await?;
             let mut run = self.begin_run().await?;
             while run.remove_deleted(repository, &unneeded, IfUsed::Remove { deleted_ms }).await? {}
             for image in &images {
@@ -270,7 +279,7 @@ impl LocalBin {
                     kept.insert(digest.clone());
                 }
             }
-            Ok(PurgedHere { content: going, kept, bytes })
+            Ok(PurgedHere { content: purged, kept, bytes })
         })
     }
 
@@ -280,7 +289,7 @@ impl LocalBin {
         self.local.writable()?;
         let mut linked = Vec::new();
         for digest in blobs {
-            let _staying = self.local.file_lock(digest).read().await;
+            let _file_lock = self.local.file_lock(digest).read().await;
             // Mounting the blob from its own repository restarts its grace period, and is refused if the repository
             // lacks it.
             let from = repository.clone();
@@ -303,10 +312,10 @@ impl LocalBin {
         Ok(linked)
     }
 
-    /// For each repository, the time of its latest deletion and roughly the bytes that only its bin keeps. Blocks.
-    fn sizes(&self) -> Result<BTreeMap<RepositoryName, (u64, u64)>, Error> {
+    /// The size of each repository's bin. Blocks.
+    fn sizes(&self) -> Result<BTreeMap<RepositoryName, BinSize>, Error> {
         let view = self.local.view()?;
-        let mut sizes = BTreeMap::<_, (u64, u64)>::new();
+        let mut sizes = BTreeMap::<_, BinSize>::new();
         let mut counted = BTreeSet::new();
         for entry in entries(&view, &BinScope::All) {
             let BinEntry { repository, digest, content, time } = entry?;
@@ -324,13 +333,15 @@ impl LocalBin {
             }
             let mut bytes = 0;
             for (blob, size) in blobs {
-                let is_only_here = view.blob_holders(&blob, None, 2)?.iter().all(|one| *one == repository);
+                let is_only_here =
+                    view.blob_holders(&blob, None, 2)?.iter().all(|holder| *holder == repository);
                 if is_only_here && counted.insert(blob) {
                     bytes += size;
                 }
             }
-            let (latest_ms, sum) = sizes.entry(repository).or_default();
-            (*latest_ms, *sum) = (time.since_ms.max(*latest_ms), *sum + bytes);
+            let size = sizes.entry(repository).or_default();
+            size.latest_ms = size.latest_ms.max(time.since_ms);
+            size.bytes += bytes;
         }
         Ok(sizes)
     }
@@ -368,6 +379,7 @@ fn content_to_purge(
     let scope = BinScope::Repository(repository.clone());
     let entries = entries(view, &scope).collect::<Result<Vec<_>, _>>()?;
     let roots = images | &parts;
+    // The signatures and other referrers in the bin, by their subject.
     let mut attached = BTreeMap::<Digest, Vec<Digest>>::new();
     for entry in &entries {
         let subject = match &entry.content {
@@ -414,10 +426,16 @@ fn parts_of(
         let Some(facts) = facts else { continue };
         let mut parts = Vec::from_iter(facts.references.into_iter().map(|reference| reference.digest));
         parts.extend(
-            view.referrers(repository, &digest, None, REFERRERS_MAX)?.into_iter().map(|one| one.digest),
+            view.referrers(repository, &digest, None, REFERRERS_MAX)?
+                .into_iter()
+                .map(|referrer| referrer.digest),
         );
         parts.extend(attached.get(&digest).into_iter().flatten().cloned());
-        waiting.extend(parts.into_iter().filter(|part| found.insert(part.clone())));
+        for part in parts {
+            if found.insert(part.clone()) {
+                waiting.push(part);
+            }
+        }
     }
     Ok(found)
 }
@@ -435,7 +453,7 @@ impl Evictable for LocalBin {
                 BTreeMap::new()
             });
             let mut found = Vec::new();
-            for (repository, (latest_ms, bytes)) in sizes {
+            for (repository, BinSize { latest_ms, bytes }) in sizes {
                 if bytes > 0 {
                     let this = self.clone();
                     let evict = async move { Box::pin(this.evict(&repository)).await };

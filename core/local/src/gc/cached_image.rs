@@ -62,8 +62,10 @@ impl CachedImage {
             let Some(facts) = facts else { return Ok(()) };
             used_ms = used_ms.max(last_use(view, uses, repository, &digest)?);
             manifests.insert(digest);
-            for blob in facts.references.into_iter().filter(|one| one.kind == ReferenceKind::Blob) {
-                blobs.extend(view.blob(repository, &blob.digest)?.map(|size| (blob.digest, size)));
+            for blob in facts.references.into_iter().filter(|part| part.kind == ReferenceKind::Blob) {
+                if let Some(size) = view.blob(repository, &blob.digest)? {
+                    blobs.insert(blob.digest, size);
+                }
             }
             Ok::<_, Error>(())
         })?;

@@ -97,18 +97,20 @@ impl Evictor {
             for repository in &repositories {
                 bytes += view.usage(repository)?.bytes;
             }
-            Ok((bytes, if bytes > bytes_max { this.idle_images(&view, &repositories)? } else { Vec::new() }))
+            let images = if bytes > bytes_max { this.idle_images(&view, &repositories)? } else { Vec::new() };
+            Ok((bytes, images))
         };
         let (mut bytes, images) = self.local.runtime.blocking("list cached images", list).await??;
+        let target_bytes = bytes_max - bytes_max / FREED_PART;
         let mut freed = 0;
         for image in images.iter().rev() {
-            if bytes <= bytes_max - bytes_max / FREED_PART || self.is_within(image.used_ms, LIMITED_AFTER) {
+            if bytes <= target_bytes || self.is_within(image.used_ms, LIMITED_AFTER) {
                 break;
             }
-            let held = self.local.view()?.usage(&image.repository)?.bytes;
+            let bytes_before = self.local.view()?.usage(&image.repository)?.bytes;
             freed += self.remove(image, Extent::Everything).await?;
-            bytes =
-                bytes.saturating_sub(held.saturating_sub(self.local.view()?.usage(&image.repository)?.bytes));
+            let bytes_after = self.local.view()?.usage(&image.repository)?.bytes;
+            bytes = bytes.saturating_sub(bytes_before.saturating_sub(bytes_after));
         }
         Ok(freed)
     }
@@ -132,6 +134,7 @@ impl Evictor {
         Ok(freed)
     }
 
+    /// Whether less than `time` has passed since `at_ms`.
     fn is_within(&self, at_ms: u64, time: Duration) -> bool {
         self.local.runtime.clock.unix_ms() < at_ms.saturating_add(millis(time))
     }
@@ -151,13 +154,20 @@ impl Evictor {
         let mut claimed = HashSet::new();
         for (repository, digest) in self.fetcher.running_downloads() {
             let users = view.referencing(&repository, &digest, PAGE)?;
-            let awaits = |image: &CachedImage| users.iter().any(|user| image.manifests.contains(user));
-            claimed.extend(images.iter().find(|image| awaits(image)).map(|image| image.root.clone()));
+            let awaits_download =
+                |image: &CachedImage| users.iter().any(|user| image.manifests.contains(user));
+            if let Some(image) = images.iter().find(|image| awaits_download(image)) {
+                claimed.insert(image.root.clone());
+            }
         }
         images.retain(|image| {
-            let in_use = image.blobs.keys().filter(|blob| self.is_in_use(&image.repository, blob));
-            let first_claims = in_use.filter(|blob| claimed.insert((*blob).clone())).count();
-            first_claims == 0 && !claimed.contains(&image.root)
+            let mut has_claimed_blob = false;
+            for blob in image.blobs.keys() {
+                if self.is_in_use(&image.repository, blob) {
+                    has_claimed_blob |= claimed.insert(blob.clone());
+                }
+            }
+            !has_claimed_blob && !claimed.contains(&image.root)
         });
         Ok(images)
     }
@@ -166,7 +176,7 @@ impl Evictor {
     fn is_in_use(&self, repository: &RepositoryName, blob: &Digest) -> bool {
         let is_wanted =
             self.is_within(self.gc.wanted.last(repository, blob), push_pause(&self.local.settings));
-        self.local.blobs.is_open(blob) || is_wanted && !self.fetcher.is_mirrored(repository)
+        self.local.blobs.is_open(blob) || (is_wanted && !self.fetcher.is_mirrored(repository))
     }
 
     /// Whether one of the manifests was pushed to this node, and is not just a cached copy.
@@ -242,19 +252,22 @@ impl Evictor {
     /// Evicts an image unless it has changed or was used since it was listed; returns the freed bytes.
     async fn evict(&self, listed: &CachedImage) -> Result<u64, Error> {
         let CachedImage { repository, root, manifests, used_ms, .. } = listed;
-        let unchanged = || -> Result<Option<CachedImage>, Error> {
+        let read_if_unchanged = || -> Result<Option<CachedImage>, Error> {
             let image = CachedImage::read(&self.local.view()?, &self.gc.uses, repository, root)?;
             Ok(Some(image).filter(|image| image.manifests == *manifests && image.used_ms <= *used_ms))
         };
         let extent = if self.is_within(*used_ms, PULLED_WITHIN) { Extent::Blobs } else { Extent::Everything };
-        if unchanged()?.is_none_or(|image| image.blobs.is_empty() && extent == Extent::Blobs) {
+        let has_nothing_to_evict =
+            read_if_unchanged()?.is_none_or(|image| image.blobs.is_empty() && extent == Extent::Blobs);
+        if has_nothing_to_evict {
             return Ok(0);
         }
         let mut removed = Ok(0);
         let remove = async {
-            removed = match unchanged() {
+            removed = match read_if_unchanged() {
                 Ok(Some(image)) => self.remove(&image, extent).await,
-                changed => changed.map(|_| 0),
+                Ok(None) => Ok(0),
+                Err(error) => Err(error),
             };
         };
         if self.fetcher.is_mirrored(repository) {
@@ -287,8 +300,8 @@ impl Evictor {
                 bin::forget(&self.local, repository, &[root.clone()].into(), u64::MAX).await?;
             } else {
                 // Keep the tags: they belong to the whole swarm.
-                let drop = Command::DropCopy { repository: repository.clone(), digest: root.clone() };
-                let _ = self.local.submit(drop).await?;
+                let command = Command::DropCopy { repository: repository.clone(), digest: root.clone() };
+                let _ = self.local.submit(command).await?;
             }
             // Each round releases the platforms and referrers of what it removed.
             while self.remove_unused(repository, ReferenceKind::Manifest, &image.manifests).await? {}
@@ -312,7 +325,9 @@ impl Evictor {
             for user in users.iter().filter(|user| !image.manifests.contains(user)) {
                 stays = stays || last_use(&view, &self.gc.uses, repository, user)? > image.used_ms;
             }
-            blobs.extend((!stays).then(|| blob.clone()));
+            if !stays {
+                blobs.push(blob.clone());
+            }
         }
         Ok(blobs)
     }
@@ -362,9 +377,9 @@ impl Evictor {
     /// Evicts one blob of a mirrored repository unless somebody reads it, and keeps its manifests.
     pub(crate) async fn evict_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
         if self.fetcher.is_mirrored(repository) && !self.is_in_use(repository, digest) {
-            let drop = Command::DropBlobCopy { repository: repository.clone(), digest: digest.clone() };
+            let command = Command::DropBlobCopy { repository: repository.clone(), digest: digest.clone() };
             // A rejection means that the blob is gone already.
-            let _ = self.local.submit(drop).await?;
+            let _ = self.local.submit(command).await?;
             self.delete_files([digest.clone()].into()).await?;
         }
         Ok(())
@@ -385,8 +400,9 @@ impl Evictor {
             }
             let locking = self.local.file_lock(&digest).write();
             // After a timeout the file stays an orphan, and the next eviction deletes it.
-            if let Ok(alone) = timeout(&*self.local.runtime.clock, LOCKED_WITHIN, locking).await {
-                freed += self.gc.delete_files(alone, &[digest], |orphan| self.is_due(orphan)).await?.1;
+            if let Ok(group_lock) = timeout(&*self.local.runtime.clock, LOCKED_WITHIN, locking).await {
+                freed +=
+                    self.gc.delete_files(group_lock, &[digest], |orphan| self.is_due(orphan)).await?.bytes;
             }
         }
         Ok(freed)

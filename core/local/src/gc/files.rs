@@ -6,7 +6,7 @@ use dockless_oci::Digest;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::Semaphore;
 
-use super::{Run, Wait, millis, push_pause};
+use super::{DeletedFiles, Run, Wait, millis, push_pause};
 use crate::error::Error;
 use crate::storage::file_group;
 
@@ -31,7 +31,7 @@ impl Run<'_> {
             let Some(last) = page.last().map(|orphan| orphan.digest.clone()) else { return Ok(true) };
             let due: Vec<Digest> = page
                 .iter()
-                .filter(|orphan| self.is_loose(orphan))
+                .filter(|orphan| self.is_file_due(orphan))
                 .map(|orphan| orphan.digest.clone())
                 .collect();
             self.job.advance(page.len() - due.len());
@@ -39,8 +39,8 @@ impl Run<'_> {
             let removing: Vec<_> = groups.map(|group| self.remove_group(group, &permits).boxed()).collect();
             // All are awaited, also after an error: a request to a bucket must not outlive the lock of its group.
             let removed: Vec<_> = stream::iter(removing).buffer_unordered(GROUPS_AT_ONCE).collect().await;
-            for one in removed {
-                let (files, bytes) = one?;
+            for deleted in removed {
+                let DeletedFiles { files, bytes } = deleted?;
                 self.done.files += files;
                 self.done.bytes += bytes;
             }
@@ -48,7 +48,7 @@ impl Run<'_> {
                 return Ok(false);
             }
             *after = Some(last);
-            if self.is_over() {
+            if self.must_stop() {
                 return Ok(false);
             }
             tokio::task::yield_now().await;
@@ -56,34 +56,34 @@ impl Run<'_> {
     }
 
     /// Whether the file of a blob without a repository may be deleted.
-    fn is_loose(&self, loose: &OrphanBlob) -> bool {
+    fn is_file_due(&self, orphan: &OrphanBlob) -> bool {
         let wait = match self.wait {
             Wait::Full => self.local.settings.gc_grace,
             // It may be content of a source that restricts access, which a client is still reading.
-            Wait::None if loose.expected => push_pause(&self.local.settings),
+            Wait::None if orphan.expected => push_pause(&self.local.settings),
             Wait::None => return true,
         };
-        loose.since_ms + millis(wait) <= self.now_ms
+        orphan.since_ms + millis(wait) <= self.now_ms
     }
 
-    /// Deletes files of one group that are still orphans; returns their number and their bytes.
-    async fn remove_group(&self, group: &[Digest], permits: &Semaphore) -> Result<(u64, u64), Error> {
-        let mut files = 0;
-        let mut bytes = 0;
+    /// Deletes files of one group that are still orphans.
+    async fn remove_group(&self, group: &[Digest], permits: &Semaphore) -> Result<DeletedFiles, Error> {
+        let mut total = DeletedFiles::default();
         for digests in group.chunks(FILES_AT_ONCE) {
             // `acquire_many` cannot fail: the semaphore is never closed.
             let _permits = permits.acquire_many(digests.len() as u32).await;
             if self.local.stopping().is_requested() {
                 break;
             }
-            let alone = self.local.file_lock(&digests[0]).write().await;
+            let group_lock = self.local.file_lock(&digests[0]).write().await;
             // A member may have lost its cluster since the run began.
             self.local.writable()?;
-            let deleted = self.gc.delete_files(alone, digests, |orphan| self.is_loose(orphan)).await?;
-            files += deleted.0;
-            bytes += deleted.1;
+            let deleted =
+                self.gc.delete_files(group_lock, digests, |orphan| self.is_file_due(orphan)).await?;
+            total.files += deleted.files;
+            total.bytes += deleted.bytes;
             self.job.advance(digests.len());
         }
-        Ok((files, bytes))
+        Ok(total)
     }
 }

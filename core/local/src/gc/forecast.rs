@@ -41,19 +41,19 @@ impl Space {
 
 /// Since when something is unused, and when it is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct Removal {
     pub(crate) since_ms: u64,
     pub(crate) at_ms: u64,
 }
 
-impl End {
-    /// The later of two ends: content is removed with the last manifest that keeps it.
+impl Removal {
+    /// The later of two removals: content is removed with the last manifest that keeps it.
     fn later(self, other: Self) -> Self {
         Self { since_ms: self.since_ms.max(other.since_ms), at_ms: self.at_ms.max(other.at_ms) }
     }
 }
 
-type Place = (RepositoryName, Digest);
+type ContentKey = (RepositoryName, Digest);
 
 /// Follows the references from unused content to everything that is removed with it.
 pub(crate) struct Forecast<'a> {
@@ -62,7 +62,7 @@ pub(crate) struct Forecast<'a> {
     fetcher: &'a dyn Fetch,
     uses: &'a UseLog,
     /// The results for manifests; `None` for those that stay.
-    manifests: HashMap<Place, Option<End>>,
+    manifests: HashMap<ContentKey, Option<Removal>>,
 }
 
 impl<'a> Forecast<'a> {
@@ -78,30 +78,36 @@ impl<'a> Forecast<'a> {
     /// What will be removed from the disk, and the blobs that no repository has, whose sizes are not in the ledger.
     pub(crate) fn space(mut self) -> Result<(Space, Vec<OrphanBlob>), Error> {
         let mut blobs = HashSet::new();
-        let mut manifests: Vec<Place> = self.listed(ReferenceKind::Manifest)?;
-        let mut seen: HashSet<Place> = manifests.iter().cloned().collect();
+        let mut manifests: Vec<ContentKey> = self.all_unused(ReferenceKind::Manifest)?;
+        let mut seen: HashSet<ContentKey> = manifests.iter().cloned().collect();
         while let Some((repository, digest)) = manifests.pop() {
             if self.manifest(&repository, &digest)?.is_none() {
                 continue;
             }
             let facts = self.view.facts(&repository, &digest)?.unwrap_or_default();
-            let mut with_it = Vec::new();
+            let mut dependents = Vec::new();
             for reference in facts.references {
                 match reference.kind {
-                    ReferenceKind::Blob => drop(blobs.insert(reference.digest)),
-                    ReferenceKind::Manifest => with_it.push(reference.digest),
+                    ReferenceKind::Blob => {
+                        blobs.insert(reference.digest);
+                    }
+                    ReferenceKind::Manifest => dependents.push(reference.digest),
                 }
             }
             let referrers = self.view.referrers(&repository, &digest, None, PAGE)?;
-            with_it.extend(referrers.into_iter().map(|referrer| referrer.digest));
-            let places = with_it.into_iter().map(|digest| (repository.clone(), digest));
-            manifests.extend(places.filter(|place| seen.insert(place.clone())));
+            dependents.extend(referrers.into_iter().map(|referrer| referrer.digest));
+            for dependent in dependents {
+                let key = (repository.clone(), dependent);
+                if seen.insert(key.clone()) {
+                    manifests.push(key);
+                }
+            }
         }
-        blobs.extend(self.listed(ReferenceKind::Blob)?.into_iter().map(|(_, digest)| digest));
+        blobs.extend(self.all_unused(ReferenceKind::Blob)?.into_iter().map(|(_, digest)| digest));
         let mut space = Space::default();
         for digest in blobs {
-            if let Some((end, size)) = self.file(&digest)? {
-                space.add(end.at_ms, size);
+            if let Some((removal, size)) = self.file(&digest)? {
+                space.add(removal.at_ms, size);
             }
         }
         let orphans = scan(|after: Option<&OrphanBlob>, limit| {
@@ -110,7 +116,7 @@ impl<'a> Forecast<'a> {
         Ok((space, orphans.collect::<Result<_, _>>()?))
     }
 
-    fn listed(&self, kind: ReferenceKind) -> Result<Vec<Place>, Error> {
+    fn all_unused(&self, kind: ReferenceKind) -> Result<Vec<ContentKey>, Error> {
         let rows = scan(|after: Option<&Unused>, limit| {
             self.view.unused(kind, after.map(|last| (&last.repository, &last.digest)), limit)
         });
@@ -122,31 +128,31 @@ impl<'a> Forecast<'a> {
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,
-    ) -> Result<Option<End>, Error> {
-        let place = (repository.clone(), digest.clone());
-        if let Some(known) = self.manifests.get(&place) {
+    ) -> Result<Option<Removal>, Error> {
+        let key = (repository.clone(), digest.clone());
+        if let Some(known) = self.manifests.get(&key) {
             return Ok(*known);
         }
-        let own = self.own(ReferenceKind::Manifest, repository, digest)?;
-        let end = match self.view.keeper(repository, digest)? {
+        let entry = self.unused_entry(ReferenceKind::Manifest, repository, digest)?;
+        let removal = match self.view.keeper(repository, digest)? {
             Some(Keeper::Tag { .. }) => None,
-            Some(Keeper::Untagged(other)) => {
-                self.manifest(repository, &other)?.and_then(|with| self.released(own.as_ref(), with))
-            }
-            None => own.as_ref().and_then(|(unused, pulled_ms)| self.end_of(unused, *pulled_ms)),
+            Some(Keeper::Untagged(other)) => self
+                .manifest(repository, &other)?
+                .and_then(|keeper| self.removal_with_keeper(entry.as_ref(), keeper)),
+            None => entry.as_ref().and_then(|(unused, pulled_ms)| self.removal_of(unused, *pulled_ms)),
         };
-        self.manifests.insert(place, end);
-        Ok(end)
+        self.manifests.insert(key, removal);
+        Ok(removal)
     }
 
     /// When the file of a blob is removed, and its size.
-    fn file(&mut self, digest: &Digest) -> Result<Option<(End, u64)>, Error> {
+    fn file(&mut self, digest: &Digest) -> Result<Option<(Removal, u64)>, Error> {
         let holders = self.view.blob_holders(digest, None, USERS_MAX)?;
-        let mut last = None::<End>;
+        let mut last = None::<Removal>;
         let mut size = 0;
         for holder in &holders {
-            let Some(end) = self.blob(holder, digest)? else { return Ok(None) };
-            last = Some(last.map_or(end, |last| last.later(end)));
+            let Some(removal) = self.blob(holder, digest)? else { return Ok(None) };
+            last = Some(last.map_or(removal, |last| last.later(removal)));
             size = self.view.blob(holder, digest)?.unwrap_or(0);
         }
         if holders.len() >= USERS_MAX {
@@ -156,25 +162,25 @@ impl<'a> Forecast<'a> {
     }
 
     /// When a blob is removed from a repository.
-    fn blob(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<Option<End>, Error> {
+    fn blob(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Removal>, Error> {
         let users = self.view.referencing(repository, digest, USERS_MAX)?;
         if users.len() == USERS_MAX {
             return Ok(None);
         }
-        let own = self.own(ReferenceKind::Blob, repository, digest)?;
-        let mut with = None::<End>;
+        let entry = self.unused_entry(ReferenceKind::Blob, repository, digest)?;
+        let mut keeper = None::<Removal>;
         for user in users {
-            let Some(end) = self.manifest(repository, &user)? else { return Ok(None) };
-            with = Some(with.map_or(end, |with| with.later(end)));
+            let Some(removal) = self.manifest(repository, &user)? else { return Ok(None) };
+            keeper = Some(keeper.map_or(removal, |keeper| keeper.later(removal)));
         }
-        Ok(match with {
-            Some(with) => self.released(own.as_ref(), with),
-            None => own.as_ref().and_then(|(unused, _)| self.end_of(unused, 0)),
+        Ok(match keeper {
+            Some(keeper) => self.removal_with_keeper(entry.as_ref(), keeper),
+            None => entry.as_ref().and_then(|(unused, _)| self.removal_of(unused, 0)),
         })
     }
 
     /// The content's own entry in the list of unused content, and when the content was last pulled.
-    fn own(
+    fn unused_entry(
         &self,
         kind: ReferenceKind,
         repository: &RepositoryName,
@@ -188,19 +194,19 @@ impl<'a> Forecast<'a> {
         Ok(Some((unused, pulled_ms)))
     }
 
-    /// The end of content that is kept by a manifest whose end is `with`. If the content was listed as unused later
-    /// than that manifest, its own end counts too.
-    fn released(&self, own: Option<&(Unused, u64)>, with: End) -> Option<End> {
-        match own {
-            Some((unused, pulled_ms)) if unused.since_ms > with.since_ms => {
-                self.end_of(unused, *pulled_ms).map(|own| own.later(with))
+    /// The removal of content that a manifest keeps until `keeper`. If the content was listed as unused later
+    /// than that manifest, its own removal counts too.
+    fn removal_with_keeper(&self, entry: Option<&(Unused, u64)>, keeper: Removal) -> Option<Removal> {
+        match entry {
+            Some((unused, pulled_ms)) if unused.since_ms > keeper.since_ms => {
+                self.removal_of(unused, *pulled_ms).map(|removal| removal.later(keeper))
             }
-            _ => Some(with),
+            _ => Some(keeper),
         }
     }
 
-    fn end_of(&self, unused: &Unused, pulled_ms: u64) -> Option<End> {
+    fn removal_of(&self, unused: &Unused, pulled_ms: u64) -> Option<Removal> {
         due_ms(self.settings, self.fetcher, unused, pulled_ms)
-            .map(|at_ms| End { since_ms: unused.since_ms, at_ms })
+            .map(|at_ms| Removal { since_ms: unused.since_ms, at_ms })
     }
 }

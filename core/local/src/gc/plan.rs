@@ -42,16 +42,16 @@ pub(super) fn plan(
     let settings = &*local.settings();
     let now_ms = local.runtime.clock.unix_ms();
     let mut expired = HashMap::<Digest, Vec<Tag>>::new();
-    for one in evaluated.iter().filter(|one| one.kept.is_none()) {
-        expired.entry(one.digest.clone()).or_default().push(one.tag.clone());
+    for evaluated_tag in evaluated.iter().filter(|evaluated_tag| evaluated_tag.kept.is_none()) {
+        expired.entry(evaluated_tag.digest.clone()).or_default().push(evaluated_tag.tag.clone());
     }
-    let kept: HashMap<Tag, Option<&str>> =
+    let reasons_to_keep: HashMap<Tag, Option<&str>> =
         evaluated.into_iter().map(|evaluated| (evaluated.tag, evaluated.kept)).collect();
     let mut planner = Planner {
         view,
         settings,
         repository,
-        kept,
+        reasons_to_keep,
         expired,
         forecast: Forecast::new(view, settings, &**fetcher, &uses.log),
         now_ms,
@@ -65,7 +65,7 @@ struct Planner<'a> {
     settings: &'a StorageSettings,
     repository: &'a RepositoryName,
     /// Why each tag is kept, if a retention rule applies.
-    kept: HashMap<Tag, Option<&'static str>>,
+    reasons_to_keep: HashMap<Tag, Option<&'static str>>,
     expired: HashMap<Digest, Vec<Tag>>,
     forecast: Forecast<'a>,
     now_ms: u64,
@@ -81,6 +81,7 @@ impl Planner<'_> {
         Ok(Planned { digest, tags, expired_tags, goes_at_ms, reason })
     }
 
+    /// When a manifest is removed (`None` if it is kept), and why.
     fn reason(&mut self, digest: &Digest, tags: &[Tag]) -> Result<(Option<u64>, String), Error> {
         if let Some((tag, kept)) = self.kept_tag(tags) {
             return Ok((
@@ -92,14 +93,19 @@ impl Planner<'_> {
             if let Some(by) = self.view.referenced_by(self.repository, digest)? {
                 return Ok((None, format!("part of {by}; its tags go")));
             }
-            return Ok((Some(self.after_rule()), "the retention rule keeps none of its tags".to_owned()));
+            return Ok((
+                Some(self.removal_ms_after_retention()),
+                "the retention rule keeps none of its tags".to_owned(),
+            ));
         }
         match self.view.keeper(self.repository, digest)? {
             Some(Keeper::Tag { tag, of }) => {
                 let others = self.view.tags_of(self.repository, &of, TAGS_MAX)?;
                 Ok(match self.kept_tag(&others) {
                     Some(_) => (None, format!("belongs to {of}, tag {tag}")),
-                    None => (Some(self.after_rule()), format!("belongs to {of}, whose tags go")),
+                    None => {
+                        (Some(self.removal_ms_after_retention()), format!("belongs to {of}, whose tags go"))
+                    }
                 })
             }
             Some(Keeper::Untagged(other)) => {
@@ -116,15 +122,17 @@ impl Planner<'_> {
 
     /// The first of these tags that is kept, with the reason if a retention rule applies.
     fn kept_tag<'t>(&self, tags: &'t [Tag]) -> Option<(&'t Tag, Option<&'static str>)> {
-        tags.iter().find_map(|tag| match self.kept.get(tag) {
+        tags.iter().find_map(|tag| match self.reasons_to_keep.get(tag) {
+            // No rule applies.
             None => Some((tag, None)),
-            Some(Some(kept)) => Some((tag, Some(*kept))),
+            Some(Some(reason)) => Some((tag, Some(*reason))),
+            // The rule removes the tag.
             Some(None) => None,
         })
     }
 
     /// When a manifest is removed after the next run has removed its tags.
-    fn after_rule(&self) -> u64 {
+    fn removal_ms_after_retention(&self) -> u64 {
         self.now_ms + millis(self.settings.gc_grace)
     }
 }

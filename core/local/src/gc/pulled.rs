@@ -22,8 +22,8 @@ impl RecentPulls {
     /// Records a pull.
     pub(crate) fn note(&self, repository: &RepositoryName, digest: &Digest) {
         let mut state = self.0.lock();
-        let known = state.manifests.get(repository).is_some_and(|known| known.contains(digest));
-        if !known && state.count < PULLED_MAX {
+        let is_known = state.manifests.get(repository).is_some_and(|known| known.contains(digest));
+        if !is_known && state.count < PULLED_MAX {
             state.manifests.entry(repository.clone()).or_default().insert(digest.clone());
             state.count += 1;
         }
@@ -32,9 +32,10 @@ impl RecentPulls {
     /// Removes and returns all entries.
     pub(super) fn take(&self) -> Vec<(RepositoryName, Digest)> {
         let state = std::mem::take(&mut *self.0.lock());
-        let of_one = |(repository, digests): (RepositoryName, BTreeSet<Digest>)| {
-            digests.into_iter().map(move |digest| (repository.clone(), digest))
-        };
-        state.manifests.into_iter().flat_map(of_one).collect()
+        let mut pulls = Vec::new();
+        for (repository, digests) in state.manifests {
+            pulls.extend(digests.into_iter().map(|digest| (repository.clone(), digest)));
+        }
+        pulls
     }
 }

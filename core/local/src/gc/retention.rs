@@ -98,16 +98,16 @@ impl Pruner {
         }
         let mut evaluated = self.evaluate(repository, keep, HashSet::new(), u64::MAX).await?;
         self.keep_signatures_of_others(repository, &mut evaluated, &mut Inquiry::default()).await?;
-        let (kept, going): (Vec<_>, Vec<_>) =
+        let (kept, expired_tags): (Vec<_>, Vec<_>) =
             evaluated.into_iter().partition(|evaluated| evaluated.kept.is_some());
         let mut pruned = Pruned { removed: Vec::new(), kept: kept.len() as u64 };
         if dry_run {
-            pruned.removed = going.into_iter().map(|evaluated| evaluated.tag).collect();
+            pruned.removed = expired_tags.into_iter().map(|evaluated| evaluated.tag).collect();
             return Ok(pruned);
         }
         let this = self.clone();
         let repository = repository.clone();
-        let removing = async move { this.remove_tags(&repository, going, Actor::note_deleted).await };
+        let removing = async move { this.remove_tags(&repository, expired_tags, Actor::note_deleted).await };
         pruned.removed = self.local.detached("prune", removing).await?;
         Ok(pruned)
     }
@@ -128,7 +128,10 @@ impl Pruner {
                 let Some(Retention { keep, .. }) = rule else { return Ok(BTreeSet::new()) };
                 let tags =
                     evaluate(&this, settings, &repository, &keep, &HashSet::new(), u64::MAX)?.into_iter();
-                Ok(tags.filter(|one| matches!(one.kept, None | Some(ELSEWHERE))).map(|one| one.tag).collect())
+                Ok(tags
+                    .filter(|evaluated| matches!(evaluated.kept, None | Some(ELSEWHERE)))
+                    .map(|evaluated| evaluated.tag)
+                    .collect())
             };
             Ok(Vec::from_iter(&expiring(&other)? - &expiring(&this.local.settings())?))
         };
@@ -140,7 +143,7 @@ impl Pruner {
         let rule = self.local.settings().retention_of(repository, self.fetcher.is_mirrored(repository));
         let Some(Retention { keep, .. }) = rule else { return Ok(Vec::new()) };
         let tags = self.evaluate(repository, keep, HashSet::new(), u64::MAX).await?.into_iter();
-        Ok(tags.filter(|one| one.kept.is_none()).map(|one| one.tag).collect())
+        Ok(tags.filter(|evaluated| evaluated.kept.is_none()).map(|evaluated| evaluated.tag).collect())
     }
 
     /// Whether the rule of a repository would remove a further tag that was pushed at `pushed_ms`, and not pulled. Blocks.
@@ -161,7 +164,7 @@ impl Pruner {
             return Ok(false);
         }
         let tags = dated_tags(&self.local.view()?.for_job(&self.job), repository)?;
-        let is_newer = |one: &&DatedTag| one.subject.is_none() && one.since_ms > Some(pushed_ms);
+        let is_newer = |dated: &&DatedTag| dated.subject.is_none() && dated.since_ms > Some(pushed_ms);
         Ok(tags.iter().filter(is_newer).count() >= keep.newest)
     }
 
@@ -202,13 +205,17 @@ impl Pruner {
         collected: HashSet<Digest>,
         inquiry: &mut Inquiry,
     ) -> Result<u64, Error> {
-        let mut going = self.evaluate_rule(repository, collected, inquiry).await?;
-        going.retain(|evaluated| evaluated.kept.is_none());
+        let mut expired_tags = self.evaluate_rule(repository, collected, inquiry).await?;
+        expired_tags.retain(|evaluated| evaluated.kept.is_none());
         // The tags of a mirror are not reported: they are only copies.
         let observer =
             if self.fetcher.is_mirrored(repository) { None } else { self.local.expiry_observer.get() };
-        let report = |tags: &[Tag]| observer.into_iter().for_each(|observer| observer(repository, tags));
-        Ok(self.remove_tags(repository, going, report).await?.len() as u64)
+        let report = |tags: &[Tag]| {
+            if let Some(observer) = observer {
+                observer(repository, tags);
+            }
+        };
+        Ok(self.remove_tags(repository, expired_tags, report).await?.len() as u64)
     }
 
     /// Evaluates the rule of a repository. The other members are asked only if this node alone would remove a tag.
@@ -261,7 +268,7 @@ impl Pruner {
             return Ok(Vec::new());
         }
         let mut tags = self.evaluate(repository, Keep::default(), collected.clone(), u64::MAX).await?;
-        tags.retain(|one| one.image.as_ref().is_some_and(|image| collected.contains(image)));
+        tags.retain(|evaluated| evaluated.image.as_ref().is_some_and(|image| collected.contains(image)));
         self.keep_signatures_of_others(repository, &mut tags, inquiry).await?;
         Ok(tags)
     }
@@ -295,9 +302,12 @@ impl Pruner {
             // An absent cache member that was connected after the push has handed over the image, if it had it.
             let pushed_until_ms = evaluated.changed_ms + millis(self.local.settings.gc_grace);
             let away = inquiry.gather(&self.uses, repository).await.err();
-            let is_gone = away.is_none_or(|away| away.are_caches && away.known_until_ms > pushed_until_ms)
-                && self.fetcher.lacks_manifest(repository, &subject).await;
-            evaluated.kept = (!is_gone).then_some("its image may be on other members");
+            let is_handed_over =
+                away.is_none_or(|away| away.are_caches && away.known_until_ms > pushed_until_ms);
+            let is_gone = is_handed_over && self.fetcher.lacks_manifest(repository, &subject).await;
+            if !is_gone {
+                evaluated.kept = Some("its image may be on other members");
+            }
         }
         Ok(())
     }
@@ -321,14 +331,14 @@ impl Pruner {
     async fn remove_tags(
         &self,
         repository: &RepositoryName,
-        going: Vec<EvaluatedTag>,
+        expired_tags: Vec<EvaluatedTag>,
         report: impl Fn(&[Tag]),
     ) -> Result<Vec<Tag>, Error> {
         let is_mirrored = self.fetcher.is_mirrored(repository);
         let member = if is_mirrored { None } else { self.local.view()?.member()? };
         let mut removed = Vec::new();
         let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
-        for batch in going.chunks(AT_ONCE) {
+        for batch in expired_tags.chunks(AT_ONCE) {
             // No lock is needed in a swarm, where the later change wins, or for a mirror, which gets no pushes.
             let _expiring =
                 if member.is_none() && !is_mirrored { Some(self.local.expiry.write().await) } else { None };
@@ -342,7 +352,7 @@ impl Pruner {
                     None => self.expire(repository, expired, is_mirrored).await,
                 }
             });
-            let before = removed.len();
+            let batch_start = removed.len();
             let mut failure = None;
             for (expired, result) in batch.iter().zip(deletion.clone().run(join_all(removing)).await) {
                 match result {
@@ -352,13 +362,17 @@ impl Pruner {
                     }
                     // It was pushed again or removed meanwhile.
                     Err(Error::TagChanged | Error::ManifestUnknown) => {}
-                    Err(error) => _ = failure.get_or_insert(error),
+                    Err(error) => {
+                        failure.get_or_insert(error);
+                    }
                 }
             }
-            if removed.len() > before {
-                report(&removed[before..]);
+            if removed.len() > batch_start {
+                report(&removed[batch_start..]);
             }
-            failure.map_or(Ok(()), Err)?;
+            if let Some(error) = failure {
+                return Err(error);
+            }
             if let Some(mark) = mark {
                 self.local.unmark(mark).await?;
             }
@@ -428,58 +442,65 @@ fn evaluate(
     let now_ms = local.runtime.clock.unix_ms().min(until_ms);
     let tags = dated_tags(&view, repository)?;
     // Signatures count among the newest tags only in a repository of their own (`COSIGN_REPOSITORY`).
-    let has_images = !collected.is_empty() || tags.iter().any(|one| one.subject.is_none());
-    let counts = |one: &DatedTag| !is_object_tag(&one.tag) && (one.subject.is_none() || !has_images);
-    let mut times: Vec<u64> = tags.iter().filter(|one| counts(one)).filter_map(|one| one.since_ms).collect();
+    let has_images = !collected.is_empty() || tags.iter().any(|dated| dated.subject.is_none());
+    let counts_for_newest =
+        |dated: &DatedTag| !is_object_tag(&dated.tag) && (dated.subject.is_none() || !has_images);
+    let mut times: Vec<u64> =
+        tags.iter().filter(|dated| counts_for_newest(dated)).filter_map(|dated| dated.since_ms).collect();
     times.retain(|at_ms| *at_ms <= until_ms);
     times.sort_unstable_by(|a, b| b.cmp(a));
     // If several tags have the same time, more than `newest` are kept.
-    let newest_ms = times.iter().take(keep.newest).next_back().copied();
-    let within = |at_ms: u64, time: Option<Duration>| {
+    let oldest_kept_ms = times.iter().take(keep.newest).next_back().copied();
+    let is_within = |at_ms: u64, time: Option<Duration>| {
         time.is_some_and(|time| at_ms.saturating_add(millis(time)) > now_ms)
     };
-    let exists = |image: &Digest| -> Result<bool, Error> {
+    let image_exists = |image: &Digest| -> Result<bool, Error> {
         Ok(view.manifest_head(repository, image)?.is_some()
             || !view.tags_of(repository, image, 1)?.is_empty()
             || (!collected.contains(image) && !view.manifest_holders(image, 1)?.is_empty()))
     };
-    let reason = |one: &DatedTag| -> Result<Option<&'static str>, Error> {
-        let DatedTag { tag, digest, since_ms, changed_ms, subject } = one;
+    // The first reason to keep a tag; `None` if there is none.
+    let reason = |dated: &DatedTag| -> Result<Option<&'static str>, Error> {
+        let DatedTag { tag, digest, since_ms, changed_ms, subject } = dated;
         // Use the later of both times: when the same image was pushed again, earlier releases updated only
         // `changed_ms`.
-        Ok(Some(match (since_ms.map(|at_ms| at_ms.max(*changed_ms)), subject) {
+        let pushed_ms = since_ms.map(|at_ms| at_ms.max(*changed_ms));
+        Ok(Some(match (pushed_ms, subject) {
             // Rules for images would delete the data of users.
             _ if is_object_tag(tag) => "an object of a bucket",
             _ if settings.is_immutable(repository, tag) => "immutable",
             _ if keep.tags.iter().any(|pattern| pattern.matches(tag.as_str())) => "kept by its name",
-            (_, Some(image)) if exists(image)? => "stays as long as its image",
+            (_, Some(image)) if image_exists(image)? => "stays as long as its image",
             (Some(at_ms), Some(image))
-                if !collected.contains(image) && within(at_ms, Some(local.settings.gc_grace)) =>
+                if !collected.contains(image) && is_within(at_ms, Some(local.settings.gc_grace)) =>
             {
                 "its image may still be pushed"
             }
             (None, _) => "of unknown age",
             (Some(at_ms), _) if at_ms > until_ms => UNCONFIRMED,
-            (Some(at_ms), _) if counts(one) && newest_ms.is_some_and(|newest_ms| at_ms >= newest_ms) => {
+            (Some(at_ms), _)
+                if counts_for_newest(dated)
+                    && oldest_kept_ms.is_some_and(|oldest_kept_ms| at_ms >= oldest_kept_ms) =>
+            {
                 "one of the newest"
             }
-            (Some(at_ms), _) if within(at_ms, keep.pushed_within) => "pushed lately",
+            (Some(at_ms), _) if is_within(at_ms, keep.pushed_within) => "pushed lately",
             _ if keep.pulled_within.is_none() => return Ok(None),
             // Only a member with the manifest knows the platforms whose uses count.
             _ if view.manifest_head(repository, digest)?.is_none() => ELSEWHERE,
-            _ if within(uses.last_pull(&view, repository, digest)?, keep.pulled_within) => "pulled lately",
+            _ if is_within(uses.last_pull(&view, repository, digest)?, keep.pulled_within) => "pulled lately",
             _ => return Ok(None),
         }))
     };
     tags.into_iter()
-        .map(|one| {
+        .map(|dated| {
             Ok(EvaluatedTag {
-                kept: reason(&one)?,
-                tag: one.tag,
-                digest: one.digest,
-                image: one.subject,
-                since_ms: one.since_ms,
-                changed_ms: one.changed_ms,
+                kept: reason(&dated)?,
+                tag: dated.tag,
+                digest: dated.digest,
+                image: dated.subject,
+                since_ms: dated.since_ms,
+                changed_ms: dated.changed_ms,
             })
         })
         .collect()

@@ -31,7 +31,7 @@ impl GarbageCollector {
             return Err(Error::NameUnknown);
         }
         let member = if fetcher.is_mirrored(repository) { None } else { self.local.view()?.member()? };
-        let _alone = self.running.lock().await;
+        let _running = self.running.lock().await;
         let mut run =
             Run::new(self, &**fetcher, Wait::None, None, self.local.runtime.job(COLLECTION_JOB)).await?;
         // In a swarm, a member that is away may have tagged a manifest, and would erase it when it returns.
@@ -46,6 +46,8 @@ impl GarbageCollector {
             let why = "a member of the swarm does not answer, so it is unknown which manifests have a tag: try again";
             return Err(Error::Unavailable(why.to_owned()));
         }
+
+        // List the manifests that are due.
         let mut others = if member.is_some() { fetcher.names().0.as_deref() } else { None };
         if let Some(names) = others
             && names.replica_holders(repository).await.is_empty()
@@ -61,6 +63,8 @@ impl GarbageCollector {
         if dry_run {
             return Ok((listed, 0));
         }
+
+        // Remove them.
         let view = self.local.view()?;
         // Include all unused blobs of the repository, such as those of pushes that a quota has refused.
         let abandoned = view.unused_in(ReferenceKind::Blob, repository, PAGE)?;
@@ -73,10 +77,13 @@ impl GarbageCollector {
         }
         let view = self.local.view()?;
         listed.retain(|digest| matches!(view.manifest_head(repository, digest), Ok(None)));
+
+        // Remove the blobs that are unused now, and their files.
         let mut due = Vec::new();
         for blob in &blobs {
             due.extend(
-                view.unused_since(ReferenceKind::Blob, repository, blob)?.filter(|one| run.is_due(one, 0)),
+                view.unused_since(ReferenceKind::Blob, repository, blob)?
+                    .filter(|unused| run.is_due(unused, 0)),
             );
         }
         drop(view);
@@ -127,7 +134,7 @@ impl Run<'_> {
     ) -> Result<Vec<Unused>, Error> {
         let view = self.local.view()?.for_job(&self.job);
         let mut due = Vec::new();
-        let pushed_ms = self.now_ms.saturating_sub(millis(push_pause(&self.local.settings)));
+        let recent_from_ms = self.now_ms.saturating_sub(millis(push_pause(&self.local.settings)));
         let is_uploading = self.uploads.began_ms.contains_key(repository);
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
             let digest = digest?;
@@ -135,9 +142,9 @@ impl Run<'_> {
                 continue;
             };
             // A pushed manifest may still get its index. In a bucket, it is part of an unfinished object.
-            let is_being_pushed = unused.cause == UnusedCause::Pushed
-                && (unused.since_ms > pushed_ms || is_uploading || is_bucket(repository))
-                || self.gc.wanted.last(repository, &digest) > pushed_ms;
+            let may_get_index = unused.cause == UnusedCause::Pushed
+                && (unused.since_ms > recent_from_ms || is_uploading || is_bucket(repository));
+            let is_being_pushed = may_get_index || self.gc.wanted.last(repository, &digest) > recent_from_ms;
             let used_ms = unused.since_ms.max(self.gc.uses.log.last_pull(&view, repository, &digest)?);
             let is_used = !unused_for.is_zero() && used_ms.saturating_add(millis(unused_for)) > self.now_ms;
             if is_being_pushed || is_used || view.keeper(repository, &digest)?.is_some() {
@@ -150,13 +157,15 @@ impl Run<'_> {
             }
             // Signatures may be kept in a repository of their own.
             let subject = view.facts(repository, &digest)?.and_then(|facts| facts.subject);
-            let is_for_other = match subject {
+            let has_subject_elsewhere = match subject {
                 Some(subject) if unused.cause == UnusedCause::Pushed => {
                     !view.manifest_holders(&subject, 1)?.is_empty()
                 }
                 _ => false,
             };
-            due.extend((!is_for_other).then_some(unused));
+            if !has_subject_elsewhere {
+                due.push(unused);
+            }
         }
         Ok(due)
     }

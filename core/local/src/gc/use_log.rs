@@ -130,7 +130,8 @@ impl UseLog {
         // A pull of an index with more entries than a walk visits is recorded for the index itself.
         let _ = view.walk_image(repository, image, ImageParts::Entries, |digest, _| {
             let logged_ms = self.table.lock().get(repository, &digest);
-            last_ms = last_ms.max(logged_ms.max(view.pulled(repository, &digest)?).unwrap_or(0));
+            let in_ledger_ms = view.pulled(repository, &digest)?;
+            last_ms = last_ms.max(logged_ms.unwrap_or(0)).max(in_ledger_ms.unwrap_or(0));
             Ok::<_, Error>(())
         })?;
         Ok(last_ms)
@@ -197,9 +198,7 @@ impl UseLog {
         let mut table = self.table.lock();
         table.is_loaded = true;
         let is_complete = match read {
-            Ok(bytes) => String::from_utf8_lossy(&bytes)
-                .split_inclusive('\n')
-                .all(|line| line.strip_suffix('\n').and_then(|line| table.load_line(line, now_ms)).is_some()),
+            Ok(bytes) => table.load_text(&String::from_utf8_lossy(&bytes), now_ms),
             Err(error) => error.kind() == ErrorKind::NotFound,
         };
         if !is_complete {
@@ -213,7 +212,8 @@ impl Table {
     fn set_resolution(&mut self, resolution_ms: u64, now_ms: u64) {
         if resolution_ms != self.resolution_ms {
             self.former_resolution_ms = self.former_resolution_ms.max(self.resolution_ms);
-            (self.resolution_ms, self.resolution_changed_ms) = (resolution_ms, now_ms);
+            self.resolution_ms = resolution_ms;
+            self.resolution_changed_ms = now_ms;
         }
     }
 
@@ -236,22 +236,28 @@ impl Table {
             return;
         }
         self.appended += 1;
-        self.may_append &= self.appended <= APPENDED_MAX;
+        if self.appended > APPENDED_MAX {
+            self.may_append = false;
+        }
         if self.may_append {
             self.unwritten.push_str(&line(repository, &digest, at_ms));
         }
         let before = self.used_ms.entry(repository.clone()).or_default().insert(digest, at_ms);
-        self.count += usize::from(before.is_none());
+        if before.is_none() {
+            self.count += 1;
+        }
         if self.count > ENTRIES_MAX {
             let mut times: Vec<u64> = self.used_ms.values().flat_map(HashMap::values).copied().collect();
-            self.mark_unknown(*times.select_nth_unstable(ENTRIES_MAX / 2).1);
+            let (_, &mut median_ms, _) = times.select_nth_unstable(ENTRIES_MAX / 2);
+            self.mark_unknown(median_ms);
         }
     }
 
     /// Makes all manifests count as used at `until_ms`, and drops the older entries, which are then redundant.
     fn mark_unknown(&mut self, until_ms: u64) {
         if until_ms > self.unknown_until_ms {
-            (self.unknown_until_ms, self.may_append) = (until_ms, false);
+            self.unknown_until_ms = until_ms;
+            self.may_append = false;
             self.retain(|_, _, at_ms| at_ms > until_ms);
         }
     }
@@ -270,12 +276,24 @@ impl Table {
         if self.may_append || self.is_empty() {
             return (unwritten, true);
         }
-        (self.may_append, self.appended) = (true, 0);
+        self.may_append = true;
+        self.appended = 0;
         let mut text = format!("{}\n", self.unknown_until_ms);
         for (repository, digests) in &self.used_ms {
             text.extend(digests.iter().map(|(digest, at_ms)| line(repository, digest, *at_ms)));
         }
         (text, false)
+    }
+
+    /// Loads the lines of the file. Stops and returns false at a line that is damaged or lacks its end.
+    fn load_text(&mut self, text: &str, now_ms: u64) -> bool {
+        for line in text.split_inclusive('\n') {
+            let Some(line) = line.strip_suffix('\n') else { return false };
+            if self.load_line(line, now_ms).is_none() {
+                return false;
+            }
+        }
+        true
     }
 
     fn load_line(&mut self, line: &str, now_ms: u64) -> Option<()> {

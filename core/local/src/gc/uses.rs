@@ -24,6 +24,7 @@ use crate::page::scan;
 use crate::storage::LocalStorage;
 
 pub use super::use_log::mark_uses_unknown;
+
 /// How long a pull waits until its use is recorded and announced. A stalled disk or member must not stop pulls.
 const RECORDED_WITHIN: Duration = Duration::from_secs(1);
 
@@ -133,7 +134,10 @@ impl Inquiry {
 
     /// Like [`Inquiry::gather`]. Returns the time until which the uses of all members are known.
     pub(super) async fn known_until_ms(&mut self, uses: &UseTracker, repository: &RepositoryName) -> u64 {
-        self.gather(uses, repository).await.map_or_else(|error| error.known_until_ms, |()| u64::MAX)
+        match self.gather(uses, repository).await {
+            Ok(()) => u64::MAX,
+            Err(error) => error.known_until_ms,
+        }
     }
 
     /// Keeps the outcome for [`UseTracker::problem`].
@@ -232,12 +236,14 @@ impl UseTracker {
                     peers.announce(&repository, &uses).await;
                 }
             };
-            join(this.synchronize(), announcing).await.0
+            let (written, ()) = join(this.synchronize(), announcing).await;
+            written
         });
         // The task continues after the timeout. Boxed, so that this rare path does not enlarge every pull's future.
         let _ = timeout(&*self.local.runtime.clock, RECORDED_WITHIN, Box::pin(recording)).await;
     }
 
+    /// Whether the last use of a manifest decides how long it stays.
     fn expires_by_use(
         &self,
         repository: &RepositoryName,
@@ -264,12 +270,12 @@ impl UseTracker {
                 if this.log.is_synchronized() {
                     return Ok(());
                 }
-                let compacts = this.log.needs_compaction() && this.note_pulls().await.is_ok();
+                let should_compact = this.log.needs_compaction() && this.note_pulls().await.is_ok();
                 let tracker = this.clone();
                 let write = move || {
                     let local = &tracker.local;
-let log = &tracker.log;
-                    if compacts {
+                    let log = &tracker.log;
+                    if should_compact {
                         log.compact(&local.view()?)?;
                     }
                     if let Err(error) = log.synchronize(&*local.runtime.disk, local.runtime.clock.unix_ms()) {

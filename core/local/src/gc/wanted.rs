@@ -23,7 +23,7 @@ pub struct Wanted(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    at: BTreeMap<Key, u64>,
+    asked_ms: BTreeMap<Key, u64>,
     /// The time of the newest entry that was dropped.
     dropped_ms: u64,
     /// By repository, the time at which its dropped entries were renewed.
@@ -56,32 +56,32 @@ impl Wanted {
         if state.removing.contains(&key) {
             return false;
         }
-        if state.at.len() >= WANTED_MAX {
+        if state.asked_ms.len() >= WANTED_MAX {
             state.drop_older_half();
         }
-        state.at.insert(key, now_ms);
+        state.asked_ms.insert(key, now_ms);
         true
     }
 
     /// Removes the entry of content that does not exist after all.
     pub(super) fn forget(&self, repository: &RepositoryName, digest: &Digest) {
-        self.0.lock().at.remove(&key(repository, digest));
+        self.0.lock().asked_ms.remove(&key(repository, digest));
     }
 
     /// Notes that a manifest with these references was pushed. If the same push asked for other content too, the push
     /// is not finished, and everything stays protected.
     pub fn used(&self, repository: &RepositoryName, used: &[Digest], manifest: &Digest) {
         let keys = keys_of(repository);
-        if self.0.lock().at.range(keys.clone()).next().is_none() {
+        if self.0.lock().asked_ms.range(keys.clone()).next().is_none() {
             return;
         }
-        let repository = keys.start().0;
-        let used = used.iter().chain([manifest]).map(hash);
-        let used: HashSet<Key> = used.map(|digest| (repository, digest)).collect();
+        let (repository_hash, _) = *keys.start();
+        let digests = used.iter().chain([manifest]);
+        let used: HashSet<Key> = digests.map(|digest| (repository_hash, hash(digest))).collect();
         let mut state = self.0.lock();
-        if state.at.range(keys).all(|(key, _)| used.contains(key)) {
+        if state.asked_ms.range(keys).all(|(key, _)| used.contains(key)) {
             for key in &used {
-                state.at.remove(key);
+                state.asked_ms.remove(key);
             }
         }
     }
@@ -89,10 +89,12 @@ impl Wanted {
     /// Extends the protection of everything that a push asked for since `since_ms`.
     pub(super) fn renew(&self, repository: &RepositoryName, since_ms: u64, now_ms: u64) {
         let mut state = self.0.lock();
-        for (_, at_ms) in state.at.range_mut(keys_of(repository)).filter(|(_, at_ms)| **at_ms >= since_ms) {
+        for (_, at_ms) in
+            state.asked_ms.range_mut(keys_of(repository)).filter(|(_, at_ms)| **at_ms >= since_ms)
+        {
             *at_ms = now_ms;
         }
-        if state.dropped(hash(repository)) >= since_ms.max(1) {
+        if state.last_dropped_ms(hash(repository)) >= since_ms.max(1) {
             state.renewed_ms.insert(hash(repository), now_ms);
         }
     }
@@ -104,7 +106,7 @@ impl Wanted {
 
     /// When a push was last told that this content exists, if that is known for certain.
     pub(super) fn promised_at(&self, repository: &RepositoryName, digest: &Digest) -> Option<u64> {
-        self.0.lock().at.get(&key(repository, digest)).copied()
+        self.0.lock().asked_ms.get(&key(repository, digest)).copied()
     }
 
     /// Begins to remove something, unless a push asked for it after `until_ms`. From now on pushes are told that it
@@ -121,8 +123,9 @@ impl Wanted {
     ) -> bool {
         let key = key(repository, digest);
         let mut state = self.0.lock();
-        let is_free =
-            state.at.get(&key).is_none_or(|at_ms| *at_ms <= until_ms) && state.dropped(key.0) <= paused_ms;
+        let (repository_hash, _) = key;
+        let was_asked_for = state.asked_ms.get(&key).is_some_and(|at_ms| *at_ms > until_ms);
+        let is_free = !was_asked_for && state.last_dropped_ms(repository_hash) <= paused_ms;
         if is_free {
             state.removing.insert(key);
         }
@@ -141,7 +144,9 @@ impl Wanted {
         content.retain(|(repository, digest)| {
             let key = key(repository, digest);
             let is_kept = is_wanted(repository, state.last(key));
-            released.extend((!is_kept).then_some(key));
+            if !is_kept {
+                released.insert(key);
+            }
             is_kept
         });
         state.released.truncate(RELEASED_MAX - 1);
@@ -162,19 +167,20 @@ impl Wanted {
 
 impl State {
     fn last(&self, key: Key) -> u64 {
-        self.at.get(&key).copied().unwrap_or(0).max(self.dropped(key.0))
+        let (repository_hash, _) = key;
+        self.asked_ms.get(&key).copied().unwrap_or(0).max(self.last_dropped_ms(repository_hash))
     }
 
     /// The time of the newest dropped entry that may have belonged to a repository.
-    fn dropped(&self, repository: u64) -> u64 {
+    fn last_dropped_ms(&self, repository: u64) -> u64 {
         self.renewed_ms.get(&repository).copied().unwrap_or(0).max(self.dropped_ms)
     }
 
     fn drop_older_half(&mut self) {
-        let mut times: Vec<u64> = self.at.values().copied().collect();
-        let median_ms = *times.select_nth_unstable(self.at.len() / 2).1;
+        let mut times: Vec<u64> = self.asked_ms.values().copied().collect();
+        let (_, &mut median_ms, _) = times.select_nth_unstable(self.asked_ms.len() / 2);
         self.dropped_ms = self.dropped_ms.max(median_ms);
-        self.at.retain(|_, at_ms| *at_ms > median_ms);
+        self.asked_ms.retain(|_, at_ms| *at_ms > median_ms);
         self.renewed_ms.retain(|_, at_ms| *at_ms > median_ms);
     }
 }
@@ -196,7 +202,7 @@ mod tests {
         wanted.used(&a, std::slice::from_ref(&x), &m);
         assert_eq!((wanted.last(&a, &x), wanted.last(&a, &y)), (10, 20), "another push wants y");
         wanted.used(&a, &[x.clone(), y.clone()], &m);
-        assert!(wanted.0.lock().at.is_empty());
+        assert!(wanted.0.lock().asked_ms.is_empty());
     }
 
     #[test]
@@ -212,7 +218,7 @@ mod tests {
         assert!(wanted.want(&a, &x, 12));
         wanted.forget(&a, &x);
         assert_eq!(wanted.last(&a, &x), 0);
-        assert_eq!(wanted.0.lock().at.len(), 1);
+        assert_eq!(wanted.0.lock().asked_ms.len(), 1);
     }
 
     #[test]
@@ -234,9 +240,9 @@ mod tests {
         let b = name("b");
         let [old, new, other] = [b"o", b"n", b"x"].map(|bytes| Digest::sha256(bytes));
         assert!(wanted.want(&a, &old, 10));
-        wanted.0.lock().at.extend((1..WANTED_MAX as u64).map(|number| ((0, number), 20 + number % 3)));
+        wanted.0.lock().asked_ms.extend((1..WANTED_MAX as u64).map(|number| ((0, number), 20 + number % 3)));
         assert!(wanted.want(&a, &new, 100));
-        assert!(wanted.0.lock().at.len() < WANTED_MAX / 2);
+        assert!(wanted.0.lock().asked_ms.len() < WANTED_MAX / 2);
         assert_eq!((wanted.last(&a, &old), wanted.last(&a, &new)), (21, 100));
         assert!(!wanted.begin_removal(&a, &old, 0, 20), "its push may go on");
         assert!(wanted.begin_removal(&b, &other, 0, 21) && !wanted.begin_removal(&a, &new, 0, 21));

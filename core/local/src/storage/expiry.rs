@@ -51,9 +51,10 @@ impl LocalStorage {
             return Ok(None);
         }
         let rows = self.view()?.accounts(&prefix(repository), None, MARKS_MAX)?;
-        for row in rows {
-            if self.marked_tags(&row.1).is_empty() {
-                self.unmark(row).await?;
+        // Remove the marks that have expired.
+        for (key, value) in rows {
+            if self.marked_tags(&value).is_empty() {
+                self.unmark((key, value)).await?;
             }
         }
         let mark = Mark { version: 1, until_ms: self.runtime.clock.unix_ms() + MARKED_FOR_MS, tags };
@@ -81,10 +82,10 @@ impl LocalStorage {
 
     /// The tags of a mark; none if it has expired.
     fn marked_tags(&self, value: &str) -> Vec<Tag> {
-        let mark = serde_json::from_str::<Mark>(value).ok();
-        mark.filter(|mark| self.runtime.clock.unix_ms() < mark.until_ms)
-            .map(|mark| mark.tags)
-            .unwrap_or_default()
+        match serde_json::from_str::<Mark>(value) {
+            Ok(mark) if self.runtime.clock.unix_ms() < mark.until_ms => mark.tags,
+            _ => Vec::new(),
+        }
     }
 
     /// In a cluster, the `tags` that already point to `digest`, and so are pushed again. For

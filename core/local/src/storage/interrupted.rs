@@ -57,8 +57,8 @@ impl InterruptedDownloads {
             let mut kept = HashMap::new();
             for upload in self.blobs.uploads().await.unwrap_or_default() {
                 let Some(digest) = digest_of(&upload) else { continue };
-                if let Some(other) = kept.insert((upload.repository.clone(), digest), upload) {
-                    self.delete(&other.id).await;
+                if let Some(duplicate) = kept.insert((upload.repository.clone(), digest), upload) {
+                    self.delete(&duplicate.id).await;
                 }
             }
             Mutex::new(kept)

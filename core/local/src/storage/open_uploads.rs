@@ -33,7 +33,10 @@ pub(crate) struct OpenUploads {
 }
 
 /// Counts as a running request for an upload until it is dropped.
-pub(crate) struct RunningRequest(Arc<Mutex<HashMap<UploadId, usize>>>, UploadId);
+pub(crate) struct RunningRequest {
+    requests: Arc<Mutex<HashMap<UploadId, usize>>>,
+    id: UploadId,
+}
 
 /// A writer that keeps its upload from counting as abandoned.
 pub(crate) struct TrackedWriter {
@@ -56,7 +59,7 @@ impl OpenUploads {
     /// Whether an upload belongs to a client, and not to one of the node's own downloads.
     pub(crate) fn is_of_client(&self, upload: &UploadStatus) -> bool {
         self.consumers.lock().contains_key(&upload.id)
-            || upload.begun_ms < self.started_ms && interrupted::digest_of(upload).is_none()
+            || (upload.begun_ms < self.started_ms && interrupted::digest_of(upload).is_none())
     }
 
     pub(crate) fn note_begun(&self, id: &UploadId, consumer: Consumer) {
@@ -65,19 +68,21 @@ impl OpenUploads {
 
     pub(crate) fn begin_request(&self, id: &UploadId) -> RunningRequest {
         *self.requests.lock().entry(id.clone()).or_default() += 1;
-        RunningRequest(self.requests.clone(), id.clone())
+        RunningRequest { requests: self.requests.clone(), id: id.clone() }
     }
 
     /// Reduces the store's list of all uploads to the caller's. Returns the numbers of both.
     pub(crate) fn keep_own(&self, uploads: &mut Vec<UploadStatus>, caller: &Caller) -> InUse {
         let mut consumers = self.consumers.lock();
         let all = uploads.len();
-        let own = caller.consumer();
+        let consumer = caller.consumer();
+        // Forget the clients of uploads that have ended, once they clearly outnumber the open ones.
         if consumers.len() > 2 * all + 64 {
             consumers.retain(|id, _| uploads.binary_search_by(|upload| upload.id.cmp(id)).is_ok());
         }
-        uploads.retain(|one| {
-            one.subject == caller.subject() && consumers.get(&one.id).is_none_or(|of| *of == own)
+        uploads.retain(|upload| {
+            upload.subject == caller.subject()
+                && consumers.get(&upload.id).is_none_or(|owner| *owner == consumer)
         });
         InUse { own: uploads.len() as u64, all: all as u64 }
     }
@@ -86,10 +91,10 @@ impl OpenUploads {
     pub(crate) fn abandoned(&self, mut uploads: Vec<UploadStatus>) -> Vec<UploadStatus> {
         let requests = self.requests.lock();
         let now_ms = self.clock.unix_ms();
-        uploads.retain(|one| {
-            one.touched_ms + ABANDONED_AFTER_MS <= now_ms
-                && !requests.contains_key(&one.id)
-                && self.is_of_client(one)
+        uploads.retain(|upload| {
+            upload.touched_ms + ABANDONED_AFTER_MS <= now_ms
+                && !requests.contains_key(&upload.id)
+                && self.is_of_client(upload)
         });
         uploads.sort_by_key(|upload| upload.touched_ms);
         uploads
@@ -98,10 +103,12 @@ impl OpenUploads {
 
 impl Drop for RunningRequest {
     fn drop(&mut self) {
-        let mut requests = self.0.lock();
-        match requests.get_mut(&self.1) {
+        let mut requests = self.requests.lock();
+        match requests.get_mut(&self.id) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(requests.remove(&self.1)),
+            _ => {
+                requests.remove(&self.id);
+            }
         }
     }
 }

@@ -53,8 +53,8 @@ impl LocalStorage {
         digest: &Digest,
     ) -> Result<(BlobContent, Origin), Error> {
         let size = self.blob_size(repository, digest)?;
-        let small = usize::try_from(size).ok().filter(|size| *size <= ITEM_BYTES_MAX);
-        if small.is_some() {
+        let cacheable_size = usize::try_from(size).ok().filter(|size| *size <= ITEM_BYTES_MAX);
+        if cacheable_size.is_some() {
             let cached = self.cache.get(digest);
             self.statistics.lookup(cached.is_some());
             if let Some(bytes) = cached {
@@ -62,7 +62,7 @@ impl LocalStorage {
             }
         }
         let blob = self.open_linked(digest, size).await?;
-        let body = match small {
+        let body = match cacheable_size {
             Some(size) => BlobBody::Cached(self.load_blob(digest, &blob, size).await?),
             None => BlobBody::File(blob),
         };
@@ -129,7 +129,7 @@ impl LocalStorage {
     ) -> Result<Bytes, Error> {
         let record = view.manifest_record(repository, digest)?.ok_or(Error::ManifestUnknown)?;
         let bytes = record.bytes;
-        let verified = if bytes.len() <= ITEM_BYTES_MAX {
+        let is_intact = if bytes.len() <= ITEM_BYTES_MAX {
             Digest::of(digest.algorithm(), &bytes) == *digest
         } else {
             let digest = digest.clone();
@@ -138,7 +138,7 @@ impl LocalStorage {
                 .blocking("manifest check", move || Digest::of(digest.algorithm(), &bytes) == digest)
                 .await?
         };
-        if !verified {
+        if !is_intact {
             tracing::error!(%digest, %repository, "a manifest in the ledger is damaged; pushing it again repairs it");
             return Err(Error::Unavailable(format!("the manifest {digest} is damaged: push it again")));
         }
@@ -206,11 +206,11 @@ fn missing(
 ) -> Result<Vec<(Digest, ReferenceKind)>, Error> {
     let mut missing = Vec::new();
     for reference in facts.references.iter().filter(|reference| !reference.foreign) {
-        let held = match reference.kind {
+        let is_stored = match reference.kind {
             ReferenceKind::Blob => view.blob(repository, &reference.digest)?.is_some(),
             ReferenceKind::Manifest => view.manifest_head(repository, &reference.digest)?.is_some(),
         };
-        if !held {
+        if !is_stored {
             missing.push((reference.digest.clone(), reference.kind));
         }
     }

@@ -32,7 +32,11 @@ pub fn with_its_indexes(
         && found.len() < TAGS_CHECKED_MAX
     {
         let indexes = view.referencing(repository, &child, TAGS_CHECKED_MAX)?;
-        next.extend(indexes.into_iter().filter(|index| found.insert(index.clone())));
+        for index in indexes {
+            if found.insert(index.clone()) {
+                next.push(index);
+            }
+        }
     }
     Ok(found)
 }
@@ -53,7 +57,7 @@ impl LocalStorage {
         let digest = digest.clone();
         let repository = repository.cloned();
         let work = async move {
-            let _bringing = this.file_lock(&digest).read().await;
+            let _file_lock = this.file_lock(&digest).read().await;
             let expect = this.submit(Command::ExpectBlob { digest: digest.clone() });
             let (sealed, expected) = join(this.blobs.seal(&id, &digest), expect).await;
             let size = sealed?;
@@ -88,7 +92,7 @@ impl LocalStorage {
         let digest = digest.clone();
         let repository = repository.cloned();
         let work = async move {
-            let _bringing = this.file_lock(&digest).read().await;
+            let _file_lock = this.file_lock(&digest).read().await;
             this.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
             let size = file.list.size();
             if !this.blobs.take_verified(&digest, file).await? {
@@ -108,7 +112,7 @@ impl LocalStorage {
     pub async fn restore_lost(&self, digests: &[Digest]) -> Result<(), Error> {
         for digest in digests {
             let Some(bytes) = self.cache.get(digest) else { continue };
-            let _staying = self.file_lock(digest).read().await;
+            let _file_lock = self.file_lock(digest).read().await;
             let is_linked = !self.view()?.blob_holders(digest, None, 1)?.is_empty();
             if is_linked && !self.has_file(digest).await? {
                 self.blobs.store(digest, bytes).await?;
@@ -136,8 +140,8 @@ impl LocalStorage {
         let tags = put.tags.clone();
         let media_type = put.media_type.clone();
         let check = move |this: &Self, view: &View| {
-            let held = view.manifest_head(&repository, &digest)?;
-            if held.is_some_and(|held| held.media_type != media_type)
+            let stored = view.manifest_head(&repository, &digest)?;
+            if stored.is_some_and(|stored| stored.media_type != media_type)
                 && this.has_immutable_tag(view, &repository, &digest, is_mirrored)?
             {
                 return Err(Error::TagImmutable);
@@ -164,7 +168,7 @@ impl LocalStorage {
     ) -> Result<(), Error> {
         let this = self.clone();
         self.detached(name, async move {
-            let _changing = this.lock_repository(&repository).await;
+            let _repository_lock = this.lock_repository(&repository).await;
             check(&this, &this.view()?)?;
             this.submit(command).await??;
             Ok(())
@@ -184,8 +188,9 @@ impl LocalStorage {
         let images = with_its_indexes(view, repository, digest)?;
         for image in &images {
             let tags = view.tags_of(repository, image, TAGS_CHECKED_MAX)?;
-            let full = tags.len().max(images.len()) >= TAGS_CHECKED_MAX;
-            if full || (!is_mirrored && tags.iter().any(|tag| self.settings().is_immutable(repository, tag)))
+            let is_over_limit = tags.len().max(images.len()) >= TAGS_CHECKED_MAX;
+            if is_over_limit
+                || (!is_mirrored && tags.iter().any(|tag| self.settings().is_immutable(repository, tag)))
             {
                 return Ok(true);
             }
