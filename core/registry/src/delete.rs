@@ -130,14 +130,11 @@ impl Deleter {
                 let name = repository.clone();
                 let digest = digest.clone();
                 let is_mirrored = self.fetcher.sources.is_mirrored(repository);
-                let check = move |local: &LocalStorage, view: &View| match local.has_immutable_tag(
-                    view,
-                    &name,
-                    &digest,
-                    is_mirrored,
-                )? {
-                    true => Err(Error::TagImmutable),
-                    false => Ok(()),
+                let check = move |local: &LocalStorage, view: &View| {
+                    if local.has_immutable_tag(view, &name, &digest, is_mirrored)? {
+                        return Err(Error::TagImmutable);
+                    }
+                    Ok(())
                 };
                 self.local.submit_checked("manifest delete", repository.clone(), command, check).await?;
             } else {
@@ -161,7 +158,9 @@ impl Deleter {
             view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
         }) {
             let (tag, image) = row?;
-            images.extend(self.local.settings().is_immutable(repository, &tag).then_some(image));
+            if self.local.settings().is_immutable(repository, &tag) {
+                images.insert(image);
+            }
         }
         Ok(images)
     }
@@ -234,12 +233,11 @@ impl Deleter {
             self.fetcher.names.refresh(repository, Some(&names)).await;
         }
         let view = self.local.view()?;
-        for by in parents.into_iter().chain(view.referenced_by(repository, digest)?) {
-            if view
-                .change(repository, &Reference::Digest(by.clone()))?
-                .is_none_or(|known| known.target.is_some())
-            {
-                return Err(Error::BlobReferenced { by });
+        for parent in parents.into_iter().chain(view.referenced_by(repository, digest)?) {
+            let change = view.change(repository, &Reference::Digest(parent.clone()))?;
+            let is_deleted = change.is_some_and(|change| change.target.is_none());
+            if !is_deleted {
+                return Err(Error::BlobReferenced { by: parent });
             }
         }
         let known = view.change(repository, &name)?;

@@ -203,7 +203,7 @@ impl Bin {
         let view = self.local.view()?;
         let mut entries = Entries::default();
         for entry in all {
-            if !is_back(&view, &entry)? {
+            if !is_restored(&view, &entry)? {
                 entries.add(entry);
             }
         }
@@ -212,7 +212,7 @@ impl Bin {
 }
 
 /// Whether the registry has a deleted tag or manifest again. A member keeps its entry until it learns of that.
-fn is_back(view: &View, BinEntry { repository, digest, content, .. }: &BinEntry) -> Result<bool, Error> {
+fn is_restored(view: &View, BinEntry { repository, digest, content, .. }: &BinEntry) -> Result<bool, Error> {
     Ok(match content {
         BinContent::Tag { tag, .. } => view.tag(repository, tag)?.as_ref() == Some(digest),
         BinContent::Manifest { .. } => {

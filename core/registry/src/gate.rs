@@ -226,10 +226,9 @@ impl<'a> Gate<'a> {
             self.require(&context.repository, self.permission)?;
             let (manifest, origin) = self.registry.fetcher.find_manifest(context, reference).await?;
             self.admit_manifest(context, reference, &manifest.digest).await?;
-            Ok((
-                manifest,
-                matches!(origin, Origin::Source(_)).then(|| self.registry.views.pulls.label(origin)),
-            ))
+            let is_from_source = matches!(origin, Origin::Source(_));
+            let label = is_from_source.then(|| self.registry.views.pulls.label(origin));
+            Ok((manifest, label))
         })
     }
 
@@ -344,9 +343,10 @@ impl<'a> Gate<'a> {
         let mut warning = None;
         for rule in self.rules(&context.repository, Part::Manifest) {
             if !self.has_just_pushed(context, digest, client) {
-                warning = Box::pin(self.registry.policy.apply_to_manifest(&rule, context, reference, digest))
-                    .await?
-                    .or(warning);
+                let rule_warning =
+                    Box::pin(self.registry.policy.apply_to_manifest(&rule, context, reference, digest))
+                        .await?;
+                warning = rule_warning.or(warning);
             }
         }
         Ok(warning)
@@ -362,10 +362,8 @@ impl<'a> Gate<'a> {
         self.require(repository, self.permission)?;
         let mut rules = self.rules(repository, Part::Layer);
         rules.retain(|rule| rule.mode == PolicyMode::Enforce);
-        if !rules.is_empty()
-            && self.rules(repository, Part::Config).is_empty()
-            && Box::pin(self.registry.policy.is_config(context, digest)).await?
-        {
+        let are_only_configs_exempt = !rules.is_empty() && self.rules(repository, Part::Config).is_empty();
+        if are_only_configs_exempt && Box::pin(self.registry.policy.is_config(context, digest)).await? {
             return Ok(None);
         }
         for rule in rules {
@@ -395,7 +393,7 @@ impl<'a> Gate<'a> {
     /// Checks that the caller may learn what exists in a repository.
     fn require_any(self, repository: &RepositoryName) -> Result<(), Error> {
         self.require_resolved(repository)?;
-        if [Action::Push, Action::Delete].into_iter().any(|change| self.caller.may(repository, change)) {
+        if self.caller.may(repository, Action::Push) || self.caller.may(repository, Action::Delete) {
             return Ok(());
         }
         self.require(repository, Action::Pull)

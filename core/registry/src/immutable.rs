@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use self::conflicts::TagConflict;
-use self::decision::{Decision, Held, Situation, decide};
+use self::decision::{DecidingNode, Decision, TagState, decide};
 use self::rule_ages::RuleAges;
 use crate::internal::InternalRegistry;
 use crate::registry::Registry;
@@ -79,8 +79,15 @@ struct Planner<'a> {
     member: Member,
     rules: &'a RuleAges,
     repository: &'a RepositoryName,
-    tags: BTreeMap<Tag, Held>,
+    tags: BTreeMap<Tag, TagState>,
     plan: Plan,
+}
+
+/// An immutable tag that prevents the deletion of a manifest, with its image and when that was pushed.
+struct ProtectingTag {
+    tag: Tag,
+    image: Digest,
+    pushed_ms: u64,
 }
 
 impl TagGuard {
@@ -106,10 +113,8 @@ impl TagGuard {
             if !self.registry.settings().storage.has_immutable(repository)
                 || self.registry.is_mirrored(repository)
             {
-                return self
-                    .registry
-                    .merge_changes(received.into_iter().map(|one| one.change).collect())
-                    .await;
+                let changes = received.into_iter().map(|received| received.change).collect();
+                return self.registry.merge_changes(changes).await;
             }
             let rules = self.rules.lock().await.clone();
             // Plan without the repository's lock first: most lookups bring nothing new, and must not wait for pushes.
@@ -145,17 +150,24 @@ impl TagGuard {
     ) -> Result<Plan, Error> {
         let view = self.registry.views.stored.view()?;
         let Some(member) = view.member()? else { return Ok(Plan::default()) };
-        let (tags, plan) = Default::default();
-        let mut planner = Planner { guard: self, view, member, rules, repository, tags, plan };
+        let mut planner = Planner {
+            guard: self,
+            view,
+            member,
+            rules,
+            repository,
+            tags: BTreeMap::new(),
+            plan: Plan::default(),
+        };
         // Tags come first, because they decide which manifests must stay.
-        for one in received {
-            if let Reference::Tag(tag) = &one.name {
-                planner.add_tag(tag, one)?;
+        for change in received {
+            if let Reference::Tag(tag) = &change.name {
+                planner.add_tag(tag, change)?;
             }
         }
-        for one in received {
-            if let Reference::Digest(digest) = &one.name {
-                planner.add_manifest(digest, one)?;
+        for change in received {
+            if let Reference::Digest(digest) = &change.name {
+                planner.add_manifest(digest, change)?;
             }
         }
         Ok(planner.plan)
@@ -195,9 +207,9 @@ impl Planner<'_> {
     }
 
     /// The latest change of an immutable tag.
-    fn held(&self, tag: &Tag) -> Result<Option<Held>, Error> {
-        if let Some(held) = self.tags.get(tag) {
-            return Ok(Some(held.clone()));
+    fn state_of(&self, tag: &Tag) -> Result<Option<TagState>, Error> {
+        if let Some(known) = self.tags.get(tag) {
+            return Ok(Some(known.clone()));
         }
         let Some(change) = self.view.change(self.repository, &Reference::Tag(tag.clone()))? else {
             return Ok(None);
@@ -209,7 +221,7 @@ impl Planner<'_> {
             }
             _ => change.stamp.time_ms,
         };
-        Ok(Some(Held { target: change.target, stamp: change.stamp, pushed_ms }))
+        Ok(Some(TagState { target: change.target, stamp: change.stamp, pushed_ms }))
     }
 
     fn add_tag(&mut self, tag: &Tag, received: &ReceivedChange) -> Result<(), Error> {
@@ -219,28 +231,29 @@ impl Planner<'_> {
             }
             return Ok(());
         }
-        let held = self.held(tag)?;
-        let situation = Situation {
-            own: self.member.node,
+        let known = self.state_of(tag)?;
+        let node = DecidingNode {
+            id: self.member.node,
             is_cache: self.guard.is_cache,
             rule_since_ms: self.rules.since_ms(self.repository, tag),
         };
-        let (change, pushed_ms) = match decide(held.as_ref(), received, &situation) {
+        let (change, pushed_ms) = match decide(known.as_ref(), received, &node) {
             Decision::Ignore => return Ok(()),
-            Decision::Take => (received.change.clone(), received.stamp.time_ms),
-            Decision::Settle { kept, pushed_ms, rejected, restored_ms } => {
+            Decision::Merge => (received.change.clone(), received.stamp.time_ms),
+            Decision::Conflict { kept, pushed_ms, rejected, restored_ms } => {
                 self.note_conflict(tag, &kept, pushed_ms, rejected)?;
-                match (restored_ms, held) {
+                match (restored_ms, known) {
                     (Some(time_ms), _) => (self.restoration(&received.name, kept, time_ms), pushed_ms),
-                    (None, Some(held)) if held.stamp >= received.stamp => {
-                        self.tags.insert(tag.clone(), Held { pushed_ms, ..held });
+                    (None, Some(known)) if known.stamp >= received.stamp => {
+                        self.tags.insert(tag.clone(), TagState { pushed_ms, ..known });
                         return Ok(());
                     }
                     (None, _) => (received.change.clone(), pushed_ms),
                 }
             }
         };
-        self.tags.insert(tag.clone(), Held { target: change.target.clone(), stamp: change.stamp, pushed_ms });
+        self.tags
+            .insert(tag.clone(), TagState { target: change.target.clone(), stamp: change.stamp, pushed_ms });
         self.plan.changes.push(change);
         Ok(())
     }
@@ -253,7 +266,7 @@ impl Planner<'_> {
         match protecting {
             None => self.plan.changes.push(received.clone()),
             Some(_) if self.guard.is_cache => {}
-            Some((tag, image, pushed_ms)) => {
+            Some(ProtectingTag { tag, image, pushed_ms }) => {
                 self.note_conflict(&tag, &image, pushed_ms, None)?;
                 let restoration =
                     self.restoration(&received.name, digest.clone(), received.stamp.time_ms + 1);
@@ -263,13 +276,14 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// An immutable tag that needs a manifest, with its image and when it was pushed.
-    fn protecting_tag(&self, digest: &Digest) -> Result<Option<(Tag, Digest, u64)>, Error> {
+    /// Finds an immutable tag that needs a manifest.
+    fn protecting_tag(&self, digest: &Digest) -> Result<Option<ProtectingTag>, Error> {
         for image in with_its_indexes(&self.view, self.repository, digest)? {
             let stored = self.view.tags_of(self.repository, &image, TAGS_MAX)?;
             for tag in stored.iter().filter(|tag| self.is_immutable(tag)).chain(self.tags.keys()) {
-                if let Some(held) = self.held(tag)?.filter(|held| held.target.as_ref() == Some(&image)) {
-                    return Ok(Some((tag.clone(), image, held.pushed_ms)));
+                if let Some(known) = self.state_of(tag)?.filter(|known| known.target.as_ref() == Some(&image))
+                {
+                    return Ok(Some(ProtectingTag { tag: tag.clone(), image, pushed_ms: known.pushed_ms }));
                 }
             }
         }

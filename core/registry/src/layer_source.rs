@@ -75,7 +75,7 @@ impl Repository for LayerSource {
             return Ok(Vec::new());
         }
         let all = self.all.clone();
-        let own = self.name().clone();
+        let own_name = self.name().clone();
         let layer = layer.clone();
         let search = move || -> Result<Vec<_>, Error> {
             let view = all.local.view()?;
@@ -83,7 +83,7 @@ impl Repository for LayerSource {
             let mut after = None::<RepositoryName>;
             loop {
                 let page = view.repositories(after.as_ref().map(RepositoryName::as_str), SEARCH_PAGE)?;
-                for name in page.iter().filter(|name| **name != own) {
+                for name in page.iter().filter(|name| **name != own_name) {
                     if found.len() < OTHERS_MAX && view.referenced_by(name, &layer)?.is_some() {
                         found.push(all.of(&RequestContext::by_owner(name)));
                     }
@@ -141,10 +141,11 @@ impl Repository for LayerSource {
             let label = &source.traits().label;
             // A node that builds the index for other members must not ask them for it: they are waiting for this node.
             let duty = self.all.local.index_duties.of(&request.digest);
-            if matches!(request.part, LayerPart::PreparedIndex { .. })
-                && (duty == Some(IndexDuty::Build) || duty != source.traits().kind.index_duty())
-            {
-                continue;
+            if matches!(request.part, LayerPart::PreparedIndex { .. }) {
+                let may_ask = duty != Some(IndexDuty::Build) && duty == source.traits().kind.index_duty();
+                if !may_ask {
+                    continue;
+                }
             }
             match source.layer_part(request, is_valid).await {
                 Ok(None) => {}

@@ -39,7 +39,8 @@ impl LayerUrls {
         }
         let Layers { layers } =
             serde_json::from_slice(manifest).map_err(|error| Error::ManifestInvalid(error.to_string()))?;
-        for url in layers.into_iter().flatten().flat_map(|layer| layer.urls).flatten() {
+        let urls = layers.unwrap_or_default().into_iter().flat_map(|layer| layer.urls.unwrap_or_default());
+        for url in urls {
             if !self.allows(&url) {
                 return Err(Error::ManifestInvalid(format!(
                     "`validation.manifests.urls` of this registry does not allow a layer at {url:.200}"

@@ -85,6 +85,14 @@ struct Decision {
     holds_until: Duration,
 }
 
+/// A cached result. It is valid until the ledger changes or the time `holds_until` has come.
+#[derive(Clone)]
+struct Cached<T> {
+    value: T,
+    ledger_index: u64,
+    holds_until: Duration,
+}
+
 /// Why a rule is violated, if it is.
 type Reason = Option<Arc<str>>;
 
@@ -99,14 +107,14 @@ type Verification = (Arc<[Checked]>, Duration);
 /// Caches of the policy. They only save work: a node without them reaches the same verdicts.
 pub(crate) struct PolicyCaches {
     decisions: Lru<UnderRule<(Digest, Wanted)>, Arc<Decision>>,
-    /// Why a blob is refused, the ledger index at that time, and when the entry expires.
-    refused_blobs: Lru<UnderRule<Digest>, (PolicyViolation, u64, Duration)>,
+    /// Why a blob is refused.
+    refused_blobs: Lru<UnderRule<Digest>, Cached<PolicyViolation>>,
     /// Signature checks, by the digests of the image and of the manifest with its signatures.
     verifications: Lru<UnderRule<(Digest, Digest)>, Verification>,
     /// For a blob or manifest, the referencing manifest that is tried first.
     parents: Lru<InRepository<Digest>, Digest>,
-    /// Why the scans of a manifest violate the rule, the ledger index at that time, and when the entry expires.
-    scanned: Lru<UnderRule<Digest>, (Reason, u64, Duration)>,
+    /// Why the scans of a manifest violate the rule.
+    scanned: Lru<UnderRule<Digest>, Cached<Reason>>,
     /// Why a list of vulnerabilities violates the rule, and when the entry expires.
     tables: Lru<UnderRule<Digest>, (Reason, Duration)>,
 }
@@ -185,8 +193,8 @@ impl TrustPolicy {
         };
         match (finding.as_ref().map(|decision| &decision.finding), rule.mode) {
             (Ok(Finding::Attachment | Finding::Exempt | Finding::Signed(_)), _) => Ok(None),
-            (Ok(Finding::Violation(reason)), _) => self.violated(rule, &name(), reason),
-            (Err(error), PolicyMode::Warn) => self.violated(rule, &name(), &error.to_string()),
+            (Ok(Finding::Violation(reason)), _) => self.handle_violation(rule, &name(), reason),
+            (Err(error), PolicyMode::Warn) => self.handle_violation(rule, &name(), &error.to_string()),
             (Err(error), _) => Err(error.clone()),
         }
     }
@@ -224,12 +232,14 @@ impl TrustPolicy {
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<(), Error> {
-        let reason = rule.require_encryption.then(|| ManifestParts::of(manifest).plain_layer());
-        let Some(reason) = reason.flatten() else { return Ok(()) };
+        if !rule.require_encryption {
+            return Ok(());
+        }
+        let Some(reason) = ManifestParts::of(manifest).plain_layer() else { return Ok(()) };
         if Box::pin(self.classifier.is_attachment(context, manifest, Wanted::of(reference))).await? {
             return Ok(());
         }
-        self.violated(rule, &format!("{repository}@{}", manifest.digest), &reason).map(drop)
+        self.handle_violation(rule, &format!("{repository}@{}", manifest.digest), &reason).map(drop)
     }
 
     /// Counts a refusal, and returns its error.
@@ -238,7 +248,12 @@ impl TrustPolicy {
         Error::Denied(violation.to_string())
     }
 
-    fn violated(&self, rule: &PolicyRule, name: &str, reason: &str) -> Result<Option<Arc<str>>, Error> {
+    fn handle_violation(
+        &self,
+        rule: &PolicyRule,
+        name: &str,
+        reason: &str,
+    ) -> Result<Option<Arc<str>>, Error> {
         if rule.mode == PolicyMode::Enforce {
             return Err(self.refuse(&PolicyViolation::new(rule, name, reason)));
         }
@@ -258,9 +273,10 @@ impl TrustPolicy {
         reach: Reach,
     ) -> Result<Arc<Decision>, Error> {
         let decision = self.decide(rule, context, digest, wanted, reach).await?;
-        let policy =
-            if matches!(decision.finding, Finding::Violation(_)) { None } else { rule.scans.as_ref() };
-        let Some(policy) = policy else { return Ok(decision) };
+        if matches!(decision.finding, Finding::Violation(_)) {
+            return Ok(decision);
+        }
+        let Some(policy) = &rule.scans else { return Ok(decision) };
         Ok(match self.scan_violation(rule.id, policy, context, digest).await? {
             Some(reason) => {
                 Arc::new(Decision { finding: Finding::Violation(reason.to_string()), ..*decision })
@@ -284,10 +300,13 @@ impl TrustPolicy {
             let view = self.local.view()?;
             if let Some(known) = self.caches.decisions.get(&key)
                 && clock.monotonic() < known.holds_until
-                && (known.ledger_index == view.index()
-                    || matches!(&known.finding, Finding::Signed(proof) if proof.is_held(&view)?))
             {
-                return Ok(known);
+                // After a change of the ledger, only a signature that still exists keeps the decision valid.
+                let is_valid = known.ledger_index == view.index()
+                    || matches!(&known.finding, Finding::Signed(proof) if proof.is_held(&view)?);
+                if is_valid {
+                    return Ok(known);
+                }
             }
             view.index()
         };
@@ -315,22 +334,22 @@ impl TrustPolicy {
         reach: Reach,
     ) -> Result<Finding, Error> {
         let manifest = self.read_manifest(context, digest).await?;
-        let layers = ManifestParts::of(&manifest);
+        let parts = ManifestParts::of(&manifest);
         let finding = if let Some(reason) = &rule.unreadable {
             Finding::Violation(reason.clone())
         } else if self.classifier.is_attachment(context, &manifest, wanted).await? {
             Finding::Attachment
-        } else if let Some(reason) = layers.plain_layer()
+        } else if let Some(reason) = parts.plain_layer()
             && rule.require_encryption
         {
             Finding::Violation(reason)
         } else if rule.trust.is_empty()
-            || (layers.claims_to_be_build_cache() && !self.classifier.is_runnable(context, &manifest).await)
+            || (parts.claims_to_be_build_cache() && !self.classifier.is_runnable(context, &manifest).await)
         {
             Finding::Exempt
         } else {
             let entries = if media_type::is_index(&manifest.media_type) && wanted != Wanted::ForBlob {
-                layers.entries()
+                parts.entries()
             } else {
                 Vec::new()
             };
@@ -340,7 +359,8 @@ impl TrustPolicy {
             }
         };
         if wanted != Wanted::ForBlob {
-            self.note_references(&context.repository, &manifest, !matches!(finding, Finding::Violation(_)));
+            let is_served = !matches!(finding, Finding::Violation(_));
+            self.note_references(&context.repository, &manifest, is_served);
         }
         Ok(finding)
     }

@@ -162,7 +162,9 @@ impl Prefetcher {
                 }
             }
             let Found { walk, blobs, mut problems, .. } = found;
-            problems.extend(walk.check().err().map(|error| error.to_string()));
+            if let Err(error) = walk.check() {
+                problems.push(error.to_string());
+            }
             Ok(ImagePlan { repository: context.repository, digest: manifest.digest, blobs, problems })
         })
     }
@@ -209,7 +211,9 @@ impl Prefetcher {
             for tag in signature_tags(&digest) {
                 match self.fetch_manifest(context, &Reference::Tag(tag)).await {
                     Err(Error::ManifestUnknown) => {}
-                    signature => drop(found.walk.add(&signature?)),
+                    signature => {
+                        found.walk.add(&signature?);
+                    }
                 }
             }
         }

@@ -72,16 +72,14 @@ fn images(
 ) -> Result<Vec<PulledImage>, Error> {
     let mut all: Vec<Gathered> = Vec::new();
     for pull in pulls.iter().rev() {
-        let place = match all.iter().rposition(|gathered| gathered.surely_has(pull)) {
-            Some(place) => place,
-            None => match all.iter().rposition(|gathered| gathered.may_have(pull)) {
-                Some(place) => place,
-                None => {
-                    all.push(Gathered::new(pull, &tag_of));
-                    all.len() - 1
-                }
-            },
-        };
+        let existing = all
+            .iter()
+            .rposition(|gathered| gathered.surely_has(pull))
+            .or_else(|| all.iter().rposition(|gathered| gathered.may_have(pull)));
+        let place = existing.unwrap_or_else(|| {
+            all.push(Gathered::new(pull, &tag_of));
+            all.len() - 1
+        });
         let referenced =
             if pull.content == PulledContent::Blob { Some(Vec::new()) } else { references(pull)? };
         all[place].add(pull, referenced);
@@ -137,17 +135,18 @@ impl Gathered {
     /// Whether the pulled content may belong to the image: the manifest was requested again before any blob, or the
     /// contents of the image are unknown.
     fn may_have(&self, pull: &Pull) -> bool {
-        let again = !self.has_blobs && self.image.digest == pull.digest;
-        let unknown = self.references.is_none() && (pull.content == PulledContent::Blob || !self.has_blobs);
-        (again || unknown) && self.is_near(pull)
+        let is_repeated = !self.has_blobs && self.image.digest == pull.digest;
+        let has_unknown_parts =
+            self.references.is_none() && (pull.content == PulledContent::Blob || !self.has_blobs);
+        (is_repeated || has_unknown_parts) && self.is_near(pull)
     }
 
     fn add(&mut self, pull: &Pull, referenced: Option<Vec<Digest>>) {
         self.has_blobs |= pull.content == PulledContent::Blob;
-        self.references = self.references.take().zip(referenced).map(|(mut references, more)| {
-            references.extend(more);
-            references
-        });
+        match (&mut self.references, referenced) {
+            (Some(references), Some(more)) => references.extend(more),
+            _ => self.references = None,
+        }
         self.last_ms = self.last_ms.max(pull.ended_ms.unwrap_or(u64::MAX));
         self.image.sent += pull.sent;
         self.image.saved += pull.saved;
@@ -160,7 +159,8 @@ impl Gathered {
     fn finish(mut self) -> PulledImage {
         self.bytes_from.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         let from = self.bytes_from.into_iter().map(|(from, _)| from).collect();
-        PulledImage { ended_ms: Some(self.last_ms).filter(|last| *last < u64::MAX), from, ..self.image }
+        let has_ended = self.last_ms < u64::MAX;
+        PulledImage { ended_ms: has_ended.then_some(self.last_ms), from, ..self.image }
     }
 }
 

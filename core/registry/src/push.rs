@@ -139,13 +139,8 @@ impl Pusher {
                     Box::pin(self.put_cosign_signatures(context, tag, &request)).await
                 }
                 _ => {
-                    self.store_manifest(
-                        context,
-                        request,
-                        pushed_ms,
-                        &self.policy.policy_rules(&context.repository),
-                    )
-                    .await
+                    let rules = self.policy.policy_rules(&context.repository);
+                    self.store_manifest(context, request, pushed_ms, &rules).await
                 }
             }
         })
@@ -161,6 +156,8 @@ impl Pusher {
     ) -> Result<PutDone, Error> {
         let repository = &context.repository;
         self.local.writable()?;
+
+        // Validate the request, and apply the trust policy and the quotas.
         let tags = wanted_tags(&request)?;
         if request.bytes.len() > self.settings.load().manifest_bytes_max.min(MANIFEST_BYTES_MAX) {
             return Err(Error::ManifestTooLarge);
@@ -180,14 +177,18 @@ impl Pusher {
         if is_new {
             self.quotas.check(repository, size, size).await?;
         }
+
+        // Get the latest changes of the tags, and the referenced content, from other nodes.
         let names: Vec<Reference> = tags.iter().cloned().map(Reference::Tag).collect();
         self.fetcher.names.before_change(repository, names, Some(&digest)).await?;
         self.fetcher.adopt(context, &parsed.facts).await?;
-        self.replicas.secure_layers(context, &digest, &parsed.facts).await?;
+        self.replicas.store_skipped_layers(context, &digest, &parsed.facts).await?;
         let missing = self.count_missing(repository, &digest, &parsed.facts).await?;
         let subject = parsed.facts.subject.clone();
         let used: Vec<Digest> = parsed.facts.references.iter().map(|used| used.digest.clone()).collect();
         self.local.restore_lost(&used).await?;
+
+        // Write the manifest and its tags to the ledger.
         let mut changed_tags = Vec::new();
         for tag in &tags {
             if request.if_match.is_some() || !self.keeps_immutable_tag(repository, tag, &digest).await? {
@@ -214,7 +215,7 @@ impl Pusher {
             |tag| is_object_tag(tag) && !self.local.settings().is_immutable(repository, tag);
         let repeated =
             self.local.repeated_tags(repository, &digest, if pushed_ms.is_none() { &tags } else { &[] })?;
-        let not_expiring = if is_new { None } else { Some(self.local.expiry.read().await) };
+        let expiry_guard = if is_new { None } else { Some(self.local.expiry.read().await) };
         match pushed_ms {
             Some(pushed_ms) => Box::pin(self.commit_imported(put, pushed_ms)).await?,
             // Writes to a bucket must not queue up behind the lock for immutable tags.
@@ -223,8 +224,10 @@ impl Pusher {
             }
             None => self.commit(put).await?,
         }
-        drop(not_expiring);
+        drop(expiry_guard);
         Box::pin(self.local.outlast_expiry(repository, &digest, repeated)).await?;
+
+        // Account for the push, and wait for its replicas.
         self.quotas.added(repository, size);
         self.gc.wanted.used(repository, &used, &digest);
         for _ in &tags {
@@ -243,8 +246,8 @@ impl Pusher {
     /// Stores a manifest and creates its tags with an earlier time. A tag that exists moves at the present time, so
     /// that the image which loses it gets its full `gc.untagged_after`.
     async fn commit_imported(&self, put: PutManifest, pushed_ms: u64) -> Result<(), Error> {
-        let held = self.local.view()?.manifest_head(&put.repository, &put.digest)?;
-        let changes_type = held.is_some_and(|held| held.media_type != put.media_type);
+        let existing = self.local.view()?.manifest_head(&put.repository, &put.digest)?;
+        let changes_type = existing.is_some_and(|existing| existing.media_type != put.media_type);
         let needs_tag = put.only_if.as_ref().is_some_and(|condition| *condition != TagCondition::Absent);
         if put.tags.is_empty() || needs_tag || changes_type {
             return self.commit(put).await;
@@ -407,7 +410,7 @@ impl Pusher {
             let context = RequestContext::by_owner(repository);
             self.reader.copy_manifest_of_members(&context, digest).await?;
             let facts = self.local.view()?.facts(repository, digest)?.unwrap_or_default();
-            self.replicas.secure_layers(&context, digest, &facts).await?;
+            self.replicas.store_skipped_layers(&context, digest, &facts).await?;
             // Refuse a leftover manifest without its blobs: a member that has pulled only the manifest keeps it after
             // the other members have garbage-collected the image.
             if self.local.view()?.member()?.is_some()
@@ -439,7 +442,7 @@ impl Pusher {
                 digest: digest.clone(),
                 immutable,
             };
-            let not_expiring = self.local.expiry.read().await;
+            let expiry_guard = self.local.expiry.read().await;
             if immutable {
                 // Take the repository's lock. The ledger checks the tag itself, but a concurrent delete of the manifest
                 // looks for immutable tags before it submits its command.
@@ -447,7 +450,7 @@ impl Pusher {
             } else {
                 self.local.submit(command).await??;
             }
-            drop(not_expiring);
+            drop(expiry_guard);
             self.replicas.renew_push(repository, digest).await?;
             self.local.outlast_expiry(repository, digest, repeated).await?;
             self.local.statistics.push(Content::Tag);

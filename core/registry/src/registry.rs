@@ -182,7 +182,7 @@ impl Registry {
             local: local.clone(),
             fetcher: fetcher.clone(),
             jobs: jobs.clone(),
-            own: upkeep.bin.clone(),
+            local_bin: upkeep.bin.clone(),
         };
         let bin = Arc::new(Bin {
             local: local.clone(),

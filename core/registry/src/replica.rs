@@ -58,7 +58,7 @@ impl Replicas {
 
     /// Before a member of a swarm accepts a manifest, stores the layers that the client did not upload, also those of
     /// the platforms of an index. Fails if the client had reason to rely on a layer that cannot be copied.
-    pub(crate) async fn secure_layers(
+    pub(crate) async fn store_skipped_layers(
         &self,
         context: &RequestContext,
         manifest: &Digest,
@@ -75,7 +75,9 @@ impl Replicas {
             let stored = self.local.view()?.facts(repository, &part)?.unwrap_or_default();
             let references = if part == *manifest { &facts.references } else { &stored.references };
             walk.add_entries(references);
-            let blobs = references.iter().filter(|one| one.kind == ReferenceKind::Blob && !one.foreign);
+            let blobs = references
+                .iter()
+                .filter(|reference| reference.kind == ReferenceKind::Blob && !reference.foreign);
             layers.extend(blobs.map(|blob| blob.digest.clone()));
         }
         walk.check()?;
@@ -131,9 +133,11 @@ impl Replicas {
             return Ok(true);
         }
         let (Reference::Tag(tag), Some(_)) = (&change.name, &change.target) else { return Ok(false) };
-        let image = view.tag(repository, tag)?.map(|digest| view.manifest_head(repository, &digest));
-        Ok(image.transpose()?.flatten().is_none()
-            && self.fetcher.other_mirrors(repository).contains(&change.stamp.node))
+        let has_image = match view.tag(repository, tag)? {
+            Some(digest) => view.manifest_head(repository, &digest)?.is_some(),
+            None => false,
+        };
+        Ok(!has_image && self.fetcher.other_mirrors(repository).contains(&change.stamp.node))
     }
 }
 

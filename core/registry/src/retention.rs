@@ -126,8 +126,11 @@ impl RetentionRules {
             let rule = other.retention_of(repository, is_mirrored);
             let loses_protection =
                 present.has_immutable(repository) && present.immutable_tags != other.immutable_tags;
-            if rule.is_none() || (rule == present.retention_of(repository, is_mirrored) && !loses_protection)
-            {
+            if rule.is_none() {
+                return Ok(Vec::new());
+            }
+            let is_same_rule = rule == present.retention_of(repository, is_mirrored);
+            if is_same_rule && !loses_protection {
                 return Ok(Vec::new());
             }
             self.contents.repository(repository).await?.complete()?;
@@ -186,7 +189,10 @@ impl RetentionRules {
         };
         let has_retention = self.rule_of(repository).is_some();
         let times = if has_retention { self.local.guessed_times.get().and_then(Weak::upgrade) } else { None };
-        let is_guessed = times.map_or(Ok(false), |times| times.is_guessed(repository, tag, digest))?;
+        let is_guessed = match times {
+            Some(times) => times.is_guessed(repository, tag, digest)?,
+            None => false,
+        };
         Ok(Some(Deletion { digest: digest.clone(), at_ms: *at_ms, has_retention, is_guessed }))
     }
 

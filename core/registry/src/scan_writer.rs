@@ -59,23 +59,26 @@ impl ScanWriter {
                 list.dedup_by(|one, other| {
                     (&one.id, &one.package, &one.installed) == (&other.id, &other.package, &other.installed)
                 });
-                list.iter().for_each(|one| *counts.entry(one.severity).or_default() += 1);
+                for vulnerability in &*list {
+                    *counts.entry(vulnerability.severity).or_default() += 1;
+                }
             }
             let output = self.store_part(repository, "text/plain", output).await?;
             let mut layers = vec![output.clone()];
-            let parts = [
-                ("text/plain", Some(log).filter(|log| !log.is_empty())),
-                ("application/json", vulnerabilities.map(|list| json!(list).to_string().into())),
-            ];
-            let mut digests = [None, None];
-            for ((kind, bytes), digest) in parts.into_iter().zip(&mut digests) {
-                if let Some(bytes) = bytes {
-                    let layer = self.store_part(repository, kind, bytes).await?;
-                    *digest = Some(layer.digest.clone());
-                    layers.push(layer);
-                }
+            let log = if log.is_empty() {
+                None
+            } else {
+                let layer = self.store_part(repository, "text/plain", log).await?;
+                layers.push(layer.clone());
+                Some(layer.digest)
+            };
+            let mut table = None;
+            if let Some(list) = vulnerabilities {
+                let bytes = Bytes::from(json!(list).to_string());
+                let layer = self.store_part(repository, "application/json", bytes).await?;
+                table = Some(layer.digest.clone());
+                layers.push(layer);
             }
-            let [log, table] = digests;
             let at_ms = self.local.runtime.clock.unix_ms();
             let name = name.to_owned();
             let output = output.digest;
@@ -106,11 +109,8 @@ impl ScanWriter {
         bytes: Bytes,
     ) -> Result<Descriptor, Error> {
         let size = bytes.len() as u64;
-        Ok(Descriptor::new(
-            kind,
-            self.uploads.store_blob(&Caller::administrator(), repository, bytes).await?,
-            size,
-        ))
+        let digest = self.uploads.store_blob(&Caller::administrator(), repository, bytes).await?;
+        Ok(Descriptor::new(kind, digest, size))
     }
 
     async fn attach(

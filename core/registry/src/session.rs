@@ -98,19 +98,10 @@ impl Session<'_> {
     /// [`Error::TooManyUploads`] if the sessions of this kind are too many or too large.
     pub async fn set<T: Serialize>(&self, part: &str, value: &T) -> Result<(), Error> {
         let expires_ms = self.now_ms().saturating_add(self.lifetime.as_millis() as u64);
-        self.write(
-            part,
-            Some(
-                json!(SessionRow {
-                    version: VERSION,
-                    expires_ms,
-                    consumer: self.consumer.to_string(),
-                    value
-                })
-                .to_string(),
-            ),
-        )
-        .await
+        let text =
+            json!(SessionRow { version: VERSION, expires_ms, consumer: self.consumer.to_string(), value })
+                .to_string();
+        self.write(part, Some(text)).await
     }
 
     /// Removes a part.
@@ -155,8 +146,8 @@ impl Session<'_> {
         if bytes > ROW_BYTES_MAX {
             return Err(Error::ManifestTooLarge);
         }
-        let all = format!("job/{}/", self.kind);
-        let rows = self.local.view()?.accounts(&all, None, SESSION_ROWS_MAX)?;
+        let kind_prefix = format!("job/{}/", self.kind);
+        let rows = self.local.view()?.accounts(&kind_prefix, None, SESSION_ROWS_MAX)?;
         let (live, expired): (Vec<_>, Vec<_>) = rows
             .into_iter()
             .filter(|(other, _)| other != key)
@@ -169,11 +160,13 @@ impl Session<'_> {
         }
         // Every row is charged a minimum size, so that a client's share also limits its number of rows.
         let kib = |bytes: usize| (bytes.max(SESSION_BYTES_MAX / SESSION_ROWS_MAX) as u64).div_ceil(1 << 10);
-        let own = self.consumer.to_string();
+        let consumer = self.consumer.to_string();
         let mut in_use = InUse::default();
         for (_, text) in &live {
             let row = serde_json::from_str::<SessionRow<serde::de::IgnoredAny>>(text);
-            in_use.own += if row.is_ok_and(|row| row.consumer == own) { kib(text.len()) } else { 0 };
+            if row.is_ok_and(|row| row.consumer == consumer) {
+                in_use.own += kib(text.len());
+            }
             in_use.all += kib(text.len());
         }
         let pool = self.pool;

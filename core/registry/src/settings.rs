@@ -64,10 +64,10 @@ impl Settings {
     /// The rules of the trust policy that an image of a repository must meet, the enforced ones first.
     #[must_use]
     pub fn policy_of(&self, repository: &RepositoryName) -> Vec<Arc<PolicyRule>> {
-        let lists = self.policy.chunk_by(|one, next| one.list == next.list);
-        let first =
+        let lists = self.policy.chunk_by(|rule, next| rule.list == next.list);
+        let first_matches =
             lists.filter_map(|list| list.iter().find(|rule| rule.repositories.matches(repository.as_str())));
-        let mut rules: Vec<_> = first.filter(|rule| rule.mode != PolicyMode::Off).cloned().collect();
+        let mut rules: Vec<_> = first_matches.filter(|rule| rule.mode != PolicyMode::Off).cloned().collect();
         rules.sort_by_key(|rule| rule.mode != PolicyMode::Enforce);
         rules
     }

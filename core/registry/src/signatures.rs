@@ -67,11 +67,11 @@ impl Pusher {
             if merged.is_none() {
                 return Ok(done);
             }
-            let own = PutRequest {
+            let pushed = PutRequest {
                 reference: Reference::Digest(Digest::sha256(&request.bytes)),
                 ..request.clone()
             };
-            return self.store_manifest(context, own, None, &rules).await;
+            return self.store_manifest(context, pushed, None, &rules).await;
         }
         Err(Error::Unavailable("too many signers sign this image at once: try again".to_owned()))
     }
@@ -90,20 +90,20 @@ impl Pusher {
         if view.member()?.is_none() {
             return Ok(());
         }
-        let written = view.index();
-        let this = self.clone();
+        let written_index = view.index();
+        let pusher = self.clone();
         let context = context.clone();
         let tag = tag.clone();
-        let own = request.clone();
+        let pushed = request.clone();
         self.local.runtime.spawn("keep cosign signatures", async move {
-            let stopping = this.local.stopping();
+            let stopping = pusher.local.stopping();
             for seconds in RECHECKS {
-                let pause = this.local.runtime.clock.sleep(Duration::from_secs(seconds));
+                let pause = pusher.local.runtime.clock.sleep(Duration::from_secs(seconds));
                 select(pause, std::pin::pin!(stopping.requested())).await;
                 if stopping.is_requested() {
                     return;
                 }
-                match this.restore_signatures(&context, &own, written).await {
+                match pusher.restore_signatures(&context, &pushed, written_index).await {
                     Ok(()) | Err(Error::TagChanged) => {}
                     // Somebody deleted the tag.
                     Err(Error::ManifestUnknown) => return,
@@ -114,41 +114,35 @@ impl Pusher {
         Ok(())
     }
 
-    /// Adds the signatures of the push `own` to its tag again, if the tag lacks them and was not deleted after the
-    /// ledger index `written`.
+    /// Adds the signatures of the push `pushed` to its tag again, if the tag lacks them and was not deleted after the
+    /// ledger index `written_index`.
     async fn restore_signatures(
         &self,
         context: &RequestContext,
-        own: &PutRequest,
-        written: u64,
+        pushed: &PutRequest,
+        written_index: u64,
     ) -> Result<(), Error> {
-        self.reader.refresh(&context.repository, &own.reference).await?;
-        let current = self.reader.find_manifest(context, &own.reference).await?;
-        let Some(bytes) = merge_cosign_manifests(&own.bytes, &current.bytes) else { return Ok(()) };
-        let is_known = EventFollower::after(written).visit_rest(
-            &self.local.view()?,
-            usize::MAX,
-            |event| match event {
-                Event::TagDeleted { repository, tag, .. }
-                    if repository == context.repository && tag.as_str() == own.reference.as_str() =>
-                {
-                    Err(Error::ManifestUnknown)
+        self.reader.refresh(&context.repository, &pushed.reference).await?;
+        let current = self.reader.find_manifest(context, &pushed.reference).await?;
+        let Some(bytes) = merge_cosign_manifests(&pushed.bytes, &current.bytes) else { return Ok(()) };
+        let has_seen_all_events =
+            EventFollower::after(written_index).visit_rest(&self.local.view()?, usize::MAX, |event| {
+                match event {
+                    Event::TagDeleted { repository, tag, .. }
+                        if repository == context.repository && tag.as_str() == pushed.reference.as_str() =>
+                    {
+                        Err(Error::ManifestUnknown)
+                    }
+                    _ => Ok(()),
                 }
-                _ => Ok(()),
-            },
-        )?;
-        if !is_known {
+            })?;
+        if !has_seen_all_events {
             return Err(Error::Unavailable("it is no longer known whether the tag was deleted".to_owned()));
         }
         let if_match = Some(TagCondition::MatchOneOf(vec![current.digest]));
-        self.store_manifest(
-            context,
-            PutRequest { if_match, bytes, ..own.clone() },
-            None,
-            &self.policy.policy_rules(&context.repository),
-        )
-        .await
-        .map(drop)
+        let request = PutRequest { if_match, bytes, ..pushed.clone() };
+        let rules = self.policy.policy_rules(&context.repository);
+        self.store_manifest(context, request, None, &rules).await.map(drop)
     }
 
     /// Stores a GPG signature as a referrer of the manifest `image`.

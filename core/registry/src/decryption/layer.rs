@@ -56,22 +56,25 @@ impl Layer {
             let ciphertext = pieces.clone();
             let key = self.key.clone();
             let authenticate = move || {
-                ciphertext.iter().for_each(|piece| mac.update(piece));
+                for piece in &ciphertext {
+                    mac.update(piece);
+                }
                 mac
             };
             let hash = move || {
-                pieces.iter().fold(start, |at, piece| {
-                    hasher.update(&decrypt(&key, at, piece));
-                    at + piece.len() as u64
-                });
+                let mut piece_offset = start;
+                for piece in &pieces {
+                    hasher.update(&decrypt(&key, piece_offset, piece));
+                    piece_offset += piece.len() as u64;
+                }
                 hasher
             };
-            let both = join(
+            let (authenticated, hashed) = join(
                 runtime.blocking("HMAC of a layer", authenticate),
                 runtime.blocking("digest of a layer", hash),
             )
             .await;
-            (mac, hasher) = (both.0?, both.1?);
+            (mac, hasher) = (authenticated?, hashed?);
         }
         let digest = hasher.finish();
         Ok(self.encrypted.verify(mac, &digest, self.expected.as_ref()).map(|()| digest).map_err(Error::from))

@@ -53,32 +53,33 @@ impl Deleter {
         let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
         Box::pin(deletion.run(async move {
             self.local.writable()?;
-            let is_here = self.contents.repository(repository).await?.complete()?.0.exists()?;
+            let mut exists = self.contents.repository(repository).await?.complete()?.0.exists()?;
             if self.local.settings().has_immutable(repository) {
                 self.fetcher.names.refresh_list(repository).await?;
                 if !self.immutable_images(repository)?.is_empty() {
                     return Err(Error::TagImmutable);
                 }
             }
+            let is_mirrored = self.fetcher.sources.is_mirrored(repository);
+            let member = if is_mirrored { None } else { self.local.view()?.member()? };
             let mut removal = Removal {
                 deleter: self,
                 repository,
-                member: if self.fetcher.sources.is_mirrored(repository) { None } else { self
-                    .local
-                    .view()?
-                    .member()? },
+                member,
                 until: self.local.runtime.clock.monotonic() + limit,
                 manifests: BTreeSet::new(),
                 blobs: BTreeSet::new(),
                 kept: None,
             };
-            let mut exists = is_here;
-let mut complete = false;
-            while !complete && !removal.is_late() {
-                complete = !removal.step().await?;
-                exists |= !complete;
+            let mut complete = false;
+            while !complete && !removal.is_out_of_time() {
+                let has_content = removal.delete_batch().await?;
+                exists |= has_content;
+                complete = !has_content;
             }
-            if let Some(kept) = removal.kept && !complete {
+            if let Some(kept) = removal.kept
+                && !complete
+            {
                 return Err(Error::Unavailable(format!(
                     "another member keeps {repository}@{kept}: it may require logins that this node does not, be \
                      read-only, or have a disk that takes no writes; `dockless swarm lookup {kept}` names it"
@@ -100,12 +101,12 @@ let mut complete = false;
 }
 
 impl Removal<'_> {
-    fn is_late(&self) -> bool {
+    fn is_out_of_time(&self) -> bool {
         self.deleter.local.runtime.clock.monotonic() >= self.until
     }
 
     /// Deletes some of the content; returns false if there is none.
-    async fn step(&mut self) -> Result<bool, Error> {
+    async fn delete_batch(&mut self) -> Result<bool, Error> {
         let Self { deleter, repository, .. } = *self;
         self.kept = None;
         let manifests = deleter.local.view()?.manifests(repository, None, DELETED_AT_ONCE)?;
@@ -118,7 +119,8 @@ impl Removal<'_> {
         let tags = deleter.local.view()?.tags(repository, None, DELETED_AT_ONCE)?;
         if !tags.is_empty() {
             let results = join_all(tags.iter().map(|(tag, _)| deleter.delete_tag(repository, tag))).await;
-            return deleted(tags, results).map(|_| true);
+            deleted(tags, results)?;
+            return Ok(true);
         }
         if self.delete_elsewhere(ReferenceKind::Manifest).await? {
             return Ok(true);
@@ -146,19 +148,19 @@ impl Removal<'_> {
             return Ok(false);
         };
         let found = names.stored_elsewhere(self.repository, kind).await?;
-        let mut has_new = false;
+        let mut has_new_tombstone = false;
         for digests in found.chunks(DELETED_AT_ONCE) {
-            if self.is_late() {
+            if self.is_out_of_time() {
                 break;
             }
-            has_new |= self.write_tombstones(member, kind, digests).await?;
+            has_new_tombstone |= self.write_tombstones(member, kind, digests).await?;
             let done = if kind == ReferenceKind::Blob { &mut self.blobs } else { &mut self.manifests };
             done.extend(digests.iter().cloned());
-            if !has_new {
+            if !has_new_tombstone {
                 self.kept = digests.first().cloned();
             }
         }
-        if has_new {
+        if has_new_tombstone {
             self.kept = None;
         } else if !found.is_empty() {
             self.deleter.local.runtime.clock.sleep(RETRY_AFTER).await;
@@ -178,11 +180,11 @@ impl Removal<'_> {
         let names: Vec<_> = digests.iter().cloned().map(Reference::Digest).collect();
         fetcher.names.before_change(repository, names.clone(), None).await?;
         let mut changes = Vec::new();
-        let mut has_new = false;
+        let mut has_new_tombstone = false;
         for name in names {
             let known = local.view()?.change(repository, &name)?;
             let is_new = known.as_ref().is_none_or(|known| known.target.is_some());
-            has_new |= is_new;
+            has_new_tombstone |= is_new;
             let now_ms = local.runtime.clock.unix_ms();
             let earliest_ms = match Actor::deletion_ms(now_ms) {
                 // Use the time of the whole deletion: the bins of other members group manifests by their stamps.
@@ -196,16 +198,16 @@ impl Removal<'_> {
         }
         local.submit(Command::MergeChanges { changes }).await??;
         fetcher.names.deleted(repository).await;
-        Ok(has_new)
+        Ok(has_new_tombstone)
     }
 }
 
 /// The items of `asked` that were deleted. Content that was already gone is no error.
 fn deleted<T>(asked: Vec<T>, results: Vec<Result<(), Error>>) -> Result<Vec<T>, Error> {
     let mut deleted = Vec::new();
-    for (one, result) in asked.into_iter().zip(results) {
+    for (item, result) in asked.into_iter().zip(results) {
         match result {
-            Ok(()) => deleted.push(one),
+            Ok(()) => deleted.push(item),
             Err(Error::ManifestUnknown | Error::BlobUnknown) => {}
             Err(error) => return Err(error),
         }

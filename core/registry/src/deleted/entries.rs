@@ -9,7 +9,7 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 
 use super::DeletedImage;
 
-type Place = (RepositoryName, Digest);
+type ManifestKey = (RepositoryName, Digest);
 
 /// Replaces the stamps in entries with the real times of their deletions.
 ///
@@ -33,7 +33,7 @@ pub(super) fn restore_times(entries: &mut Vec<BinEntry>) {
 
 /// One entry for each deleted tag, manifest and part.
 #[derive(Default)]
-pub(super) struct Entries(BTreeMap<Place, Vec<BinEntry>>);
+pub(super) struct Entries(BTreeMap<ManifestKey, Vec<BinEntry>>);
 
 impl Entries {
     /// Adds an entry. Of two entries for the same item, the one from the member that accepted the deletion wins, or
@@ -42,12 +42,8 @@ impl Entries {
     pub(super) fn add(&mut self, entry: BinEntry) {
         let rank = |entry: &BinEntry| (entry.time.stamp_ms.is_none(), entry.time.deleted_ms());
         let known = self.0.entry((entry.repository.clone(), entry.digest.clone())).or_default();
-        let is_same = |other: &&mut BinEntry| match (&other.content, &entry.content) {
-            (BinContent::Tag { tag: one, .. }, BinContent::Tag { tag: other, .. }) => one == other,
-            (one, other) => std::mem::discriminant(one) == std::mem::discriminant(other),
-        };
-        match known.iter_mut().find(is_same) {
-            Some(other) if rank(other) < rank(&entry) => *other = entry,
+        match known.iter_mut().find(|existing| is_same_item(&existing.content, &entry.content)) {
+            Some(existing) if rank(existing) < rank(&entry) => *existing = entry,
             Some(_) => {}
             None => known.push(entry),
         }
@@ -85,15 +81,22 @@ impl Entries {
     pub(super) fn images(&self, grace_ms: u64) -> Vec<DeletedImage> {
         let mut images = Vec::new();
         for entry in self.all().filter(|entry| self.deleted_with(entry).is_none()) {
-            match &entry.content {
-                BinContent::Tag { .. } => {}
-                BinContent::Manifest { is_scan: false, .. } if !self.is_covered(entry) => {}
-                _ => continue,
+            let is_listed = match &entry.content {
+                BinContent::Tag { .. } => true,
+                BinContent::Manifest { is_scan: false, .. } => !self.is_covered(entry),
+                _ => false,
+            };
+            if is_listed {
+                images.push(image(entry, grace_ms));
             }
-            images.push(image(entry, grace_ms));
         }
-        images.sort_by_cached_key(|one| {
-            (Reverse(one.deleted_ms), one.repository.clone(), one.tag.is_none(), one.reference().to_string())
+        images.sort_by_cached_key(|image| {
+            (
+                Reverse(image.deleted_ms),
+                image.repository.clone(),
+                image.tag.is_none(),
+                image.reference().to_string(),
+            )
         });
         images
     }
@@ -117,6 +120,16 @@ impl Entries {
             (Reference::Digest(digest), _) => *digest == entry.digest,
         };
         self.all().filter(is_named).map(|entry| entry.digest.clone()).collect()
+    }
+}
+
+/// Whether two entries of one manifest are about the same tag, or else have the same kind of content.
+fn is_same_item(existing: &BinContent, new: &BinContent) -> bool {
+    match (existing, new) {
+        (BinContent::Tag { tag: existing_tag, .. }, BinContent::Tag { tag: new_tag, .. }) => {
+            existing_tag == new_tag
+        }
+        _ => std::mem::discriminant(existing) == std::mem::discriminant(new),
     }
 }
 

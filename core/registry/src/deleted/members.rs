@@ -59,7 +59,7 @@ pub(crate) struct BinMembers {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) jobs: Arc<Jobs>,
-    pub(crate) own: Arc<LocalBin>,
+    pub(crate) local_bin: Arc<LocalBin>,
 }
 
 impl BinMembers {
@@ -70,7 +70,9 @@ impl BinMembers {
         let members = self.others_with_own_ledger(scope);
         let mut all = Vec::new();
         let mut missing = Vec::new();
-        let reading = members.iter().map(Some).chain([None]).map(|one| self.entries_of(one, scope).boxed());
+        // `None` stands for this node.
+        let members_and_self = members.iter().map(Some).chain([None]);
+        let reading = members_and_self.map(|member| self.entries_of(member, scope).boxed());
         let mut lists = stream::iter(Vec::from_iter(reading)).buffered(MEMBERS_AT_ONCE);
         while let Some(list) = lists.next().await {
             match list? {
@@ -138,7 +140,7 @@ impl BinMembers {
         repository: &RepositoryName,
         blobs: &[Digest],
     ) -> Result<(BTreeSet<Digest>, Vec<String>), Error> {
-        let mut linked = BTreeSet::from_iter(self.own.relink(repository, blobs).await?);
+        let mut linked = BTreeSet::from_iter(self.local_bin.relink(repository, blobs).await?);
         let is_cluster = self.jobs.workers().topology == Topology::Cluster;
         if is_cluster && blobs.iter().all(|blob| linked.contains(blob)) {
             return Ok((linked, Vec::new()));
@@ -158,7 +160,7 @@ impl BinMembers {
         parts: &BTreeSet<Digest>,
         deleted_ms: u64,
     ) -> Result<(Vec<PurgedHere>, Vec<String>), Error> {
-        let own = self.own.purge(repository, images, parts, deleted_ms).await?;
+        let purged_here = self.local_bin.purge(repository, images, parts, deleted_ms).await?;
         let question = Question::Purge {
             repository: repository.clone(),
             images: images.cloned(),
@@ -166,7 +168,7 @@ impl BinMembers {
             deleted_ms,
         };
         let (mut answers, missing) = self.ask_all(&self.others(repository), &question).await;
-        answers.push(own);
+        answers.push(purged_here);
         Ok((answers, missing))
     }
 
@@ -180,8 +182,10 @@ impl BinMembers {
     /// The other storage members of a swarm. Empty in a cluster, whose members have the same entries.
     fn others_with_own_ledger(&self, scope: &BinScope) -> Vec<Worker> {
         let workers = self.jobs.workers();
+        if workers.topology != Topology::Swarm {
+            return Vec::new();
+        }
         let mut members = match scope {
-            _ if workers.topology != Topology::Swarm => Vec::new(),
             BinScope::Repository(repository) => self.others(repository),
             BinScope::All | BinScope::Namespace(_) => workers.others,
         };
@@ -242,13 +246,15 @@ impl BinMembers {
                 json!(page)
             }
             Question::Manifest { repository, digest } => json!(self.own_manifest(&repository, &digest)?),
-            Question::Relink { repository, blobs } => json!(self.own.relink(&repository, &blobs).await?),
+            Question::Relink { repository, blobs } => {
+                json!(self.local_bin.relink(&repository, &blobs).await?)
+            }
             Question::Purge { repository, images, parts, deleted_ms } => {
                 // A member that has only pulled the image does not know of its deletion yet.
                 if self.local.view()?.repository_exists(&repository)? {
                     self.fetcher.names.refresh_list(&repository).await?;
                 }
-                json!(self.own.purge(&repository, images.as_ref(), &parts, deleted_ms).await?)
+                json!(self.local_bin.purge(&repository, images.as_ref(), &parts, deleted_ms).await?)
             }
         })
     }

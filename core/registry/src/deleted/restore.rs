@@ -58,7 +58,7 @@ impl Bin {
             };
             let is_by_tag = matches!(reference, Some(Reference::Tag(_)));
             for image in chosen {
-                match restore.image(&image, !is_by_tag, 0).await {
+                match restore.restore_image(&image, !is_by_tag, 0).await {
                     Ok(()) => restored.images.push(image),
                     Err(Error::TagChanged) => restored.replaced.push(image),
                     Err(Error::ManifestUnknown | Error::BlobUnknown) => restored.lost.push(image),
@@ -108,17 +108,17 @@ struct Restore<'a> {
 impl Restore<'_> {
     /// Restores one image. [`Error::TagChanged`] if its tag points to another image by now; the manifest is then
     /// restored only if `also_without_tag` is set.
-    fn image<'b>(
+    fn restore_image<'b>(
         &'b mut self,
         image: &'b DeletedImage,
         also_without_tag: bool,
         depth: usize,
     ) -> BoxFuture<'b, Result<(), Error>> {
         Box::pin(async move {
-            let Some(tag) = &image.tag else { return self.untagged(&image.digest, depth).await };
+            let Some(tag) = &image.tag else { return self.restore_untagged(&image.digest, depth).await };
             if self.tags.current(tag).await?.is_some_and(|current| current != image.digest) {
                 if also_without_tag {
-                    self.untagged(&image.digest, depth).await?;
+                    self.restore_untagged(&image.digest, depth).await?;
                 }
                 return Err(Error::TagChanged);
             }
@@ -129,7 +129,11 @@ impl Restore<'_> {
         })
     }
 
-    fn untagged<'b>(&'b mut self, digest: &'b Digest, depth: usize) -> BoxFuture<'b, Result<(), Error>> {
+    fn restore_untagged<'b>(
+        &'b mut self,
+        digest: &'b Digest,
+        depth: usize,
+    ) -> BoxFuture<'b, Result<(), Error>> {
         Box::pin(async move {
             if self.stored.contains(digest) {
                 return Ok(());
@@ -159,14 +163,14 @@ impl Restore<'_> {
             references.into_iter().partition(|reference| reference.kind == ReferenceKind::Blob);
         self.link_blobs(&blobs).await?;
         for platform in &platforms {
-            match self.untagged(&platform.digest, depth + 1).await {
+            match self.restore_untagged(&platform.digest, depth + 1).await {
                 // An index may have been pushed with only some of its platforms.
                 Ok(()) | Err(Error::ManifestUnknown) => {}
                 Err(error) => return Err(error),
             }
         }
         for attachment in self.attachments.remove(digest).unwrap_or_default() {
-            match self.image(&attachment, false, depth + 1).await {
+            match self.restore_image(&attachment, false, depth + 1).await {
                 // The image has newer signatures.
                 Ok(()) | Err(Error::TagChanged) => {}
                 Err(error) => return Err(error),
@@ -195,7 +199,7 @@ impl Restore<'_> {
         drop(view);
         if new_bytes > 0 {
             // Relink the blobs that are still here first, or the quota check would release them to make room.
-            members.own.relink(repository, &linked).await?;
+            members.local_bin.relink(repository, &linked).await?;
             pusher.quotas.check(repository, new_bytes, new_bytes).await?;
         }
         let (found, missing) = members.relink(repository, &digests).await?;

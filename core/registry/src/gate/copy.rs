@@ -73,7 +73,9 @@ impl ImageCopy<'_> {
         let mut manifests = Vec::new();
         let view = self.source.registry.local.view()?;
         view.walk_image(&self.from.repository, digest, ImageParts::Entries, |digest, facts| {
-            manifests.extend(facts.map(|_| digest));
+            if facts.is_some() {
+                manifests.push(digest);
+            }
             Ok::<_, Error>(())
         })??;
         drop(view);
@@ -83,7 +85,7 @@ impl ImageCopy<'_> {
         Ok(())
     }
 
-    fn copy(&self, digest: Digest, depth: usize) -> BoxFuture<'_, Result<(), Error>> {
+    fn copy(&self, digest: Digest, levels_left: usize) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let registry = self.source.registry;
             let from = &self.from.repository;
@@ -102,10 +104,10 @@ impl ImageCopy<'_> {
             for (digest, kind) in registry.local.missing_references(repository, &record.facts).await? {
                 let copied = match kind {
                     ReferenceKind::Blob => self.copy_blob(digest).await,
-                    ReferenceKind::Manifest if depth == 0 => Err(Error::ManifestInvalid(format!(
+                    ReferenceKind::Manifest if levels_left == 0 => Err(Error::ManifestInvalid(format!(
                         "the image has more than {DEPTH_MAX} levels of indexes"
                     ))),
-                    ReferenceKind::Manifest => self.copy(digest, depth - 1).await,
+                    ReferenceKind::Manifest => self.copy(digest, levels_left - 1).await,
                 };
                 match copied {
                     // Images may be incomplete: `from` may have only some platforms of an index.
@@ -125,9 +127,9 @@ impl ImageCopy<'_> {
                 require_references: is_complete || registry.settings().require_blobs,
             };
             registry.pusher.commit(put).await?;
-            let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
+            let Some(levels_left) = levels_left.checked_sub(1) else { return Ok(()) };
             for (holder, tag) in registry.views.reader.signature_holders(from, &digest)? {
-                match self.copy(holder.clone(), depth).await {
+                match self.copy(holder.clone(), levels_left).await {
                     // Skip a signature that only other members have, and a refused image that poses as a signature.
                     Err(Error::ManifestUnknown | Error::Denied(_)) => continue,
                     copied => copied?,

@@ -64,26 +64,26 @@ impl<'a> Gate<'a> {
             let clock = &*registry.local.runtime.clock;
             let began = clock.monotonic();
             let freshness = registry.resolver().refresh(repository, reference).await?;
-            if let Some(mut known) = registry.contents().superseded(repository, tag).await? {
+            if let Some(mut superseded) = registry.contents().superseded(repository, tag).await? {
                 // Check the permission first: a refusal reveals a member and a digest.
                 self.require_any(repository)?;
                 if tag_use == TagUse::Write {
-                    return Ok(Currency::Refused(known));
+                    return Ok(Currency::Refused(superseded));
                 }
                 loop {
-                    if known.is_overdue {
-                        return Ok(Currency::Previous(known.previous));
+                    if superseded.is_overdue {
+                        return Ok(Currency::Previous(superseded.previous));
                     }
-                    let left = (began + AWAITED_FOR).saturating_sub(clock.monotonic());
+                    let remaining = (began + AWAITED_FOR).saturating_sub(clock.monotonic());
                     let ask_again = async {
                         clock.sleep(ASKED_EVERY).await;
                         registry.resolver().refresh(repository, reference).await
                     };
-                    let Ok(refreshed) = timeout(clock, left, ask_again).await else {
-                        return Ok(Currency::Refused(known));
+                    let Ok(refreshed) = timeout(clock, remaining, ask_again).await else {
+                        return Ok(Currency::Refused(superseded));
                     };
                     match registry.contents().superseded(repository, tag).await? {
-                        Some(still) => known = still,
+                        Some(latest) => superseded = latest,
                         None => return Ok(self.currency_of(refreshed?)),
                     }
                 }

@@ -128,20 +128,16 @@ impl Decrypted<'_> {
     /// The tag or digest in the encrypted repository.
     pub(crate) async fn encrypted_reference(&self, reference: &Reference) -> Result<Reference, Error> {
         let Reference::Digest(digest) = reference else { return Ok(reference.clone()) };
-        Ok(Reference::Digest(
-            self.find(digest, Wanted::Manifest).await?.ok_or(Error::ManifestUnknown)?.origin,
-        ))
+        let found = self.find(digest, Wanted::Manifest).await?.ok_or(Error::ManifestUnknown)?;
+        Ok(Reference::Digest(found.origin))
     }
 
     /// The size of a blob of a decrypted image.
     pub fn blob_size<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
             let layer = self.find(digest, Wanted::Size).await?.ok_or(Error::BlobUnknown)?.layer;
-            self.registry
-                .views
-                .reader
-                .blob_size(&self.context, layer.as_ref().map_or(digest, |layer| layer.encrypted_digest()))
-                .await
+            let stored = layer.as_ref().map_or(digest, |layer| layer.encrypted_digest());
+            self.registry.views.reader.blob_size(&self.context, stored).await
         })
     }
 
@@ -172,8 +168,10 @@ impl Decrypted<'_> {
             if self.decrypt(encrypted, 0).await?.digest != *digest {
                 return Ok(None);
             }
-            let refusal = self.registry.policy.manifest_refusal(&self.context, &origin).await?;
-            return Ok(Some(refusal.map_or(Ok(Found { origin, layer: None }), Err)));
+            if let Some(refusal) = self.registry.policy.manifest_refusal(&self.context, &origin).await? {
+                return Ok(Some(Err(refusal)));
+            }
+            return Ok(Some(Ok(Found { origin, layer: None })));
         }
         let Some(layer) = self.image(&encrypted).await?.blobs.get(digest).cloned() else { return Ok(None) };
         if wanted == Wanted::Blob {
@@ -200,9 +198,13 @@ impl Decrypted<'_> {
                     self.cache().note_origin(&self.context.repository, digest, &found.origin);
                     return Some(found);
                 }
-                Ok(Some(Err(refusal))) => drop(rejected.refusal.get_or_insert(refusal)),
+                Ok(Some(Err(refusal))) => {
+                    rejected.refusal.get_or_insert(refusal);
+                }
                 Ok(None) | Err(Error::ManifestUnknown) => {}
-                Err(error) => drop(rejected.failure.get_or_insert(error)),
+                Err(error) => {
+                    rejected.failure.get_or_insert(error);
+                }
             }
         }
         None
@@ -218,11 +220,18 @@ impl Decrypted<'_> {
         if let Some(error) = rejected.failure.take() {
             return Err(error);
         }
-        match (self.search(digest, wanted, &mut rejected).await, rejected.failure, rejected.refusal) {
-            (Ok(Some(found)), ..) => Ok(Some(found)),
-            (_, Some(error), _) | (Err(error), None, _) => Err(error),
-            (Ok(None), None, Some(refusal)) => Err(self.registry.policy.refuse(&refusal)),
-            (Ok(None), None, None) => Ok(None),
+        let searched = self.search(digest, wanted, &mut rejected).await;
+        if let Ok(Some(found)) = searched {
+            return Ok(Some(found));
+        }
+        // Report the failure of an origin first, then that of the search, then a refusal.
+        if let Some(error) = rejected.failure {
+            return Err(error);
+        }
+        searched?;
+        match rejected.refusal {
+            Some(refusal) => Err(self.registry.policy.refuse(&refusal)),
+            None => Ok(None),
         }
     }
 
@@ -344,11 +353,11 @@ impl Decrypted<'_> {
         let Some(config) = &image.config else {
             return Ok(Image { manifest: encrypted.clone(), blobs: BTreeMap::new() });
         };
-        let mut ids = Vec::new();
+        let mut layer_diff_ids = Vec::new();
         if image.children.iter().any(|layer| is_encrypted(&layer.media_type)) {
             let bytes =
                 self.registry.fetcher.read_blob(&self.context, &config.digest, CONFIG_BYTES_MAX).await?;
-            ids = diff_ids(&bytes.unwrap_or_default());
+            layer_diff_ids = diff_ids(&bytes.unwrap_or_default());
         }
         let mut blobs = BTreeMap::from([(config.digest.clone(), None)]);
         let mut layers = Vec::new();
@@ -361,7 +370,8 @@ impl Decrypted<'_> {
             let keys = self.keys.clone();
             let unwrap = move || keys.unwrap(&encrypted).map(|key| (encrypted, key));
             let (encrypted, key) = self.registry.local.runtime.blocking("unwrap a key", unwrap).await??;
-            let layer = Arc::new(Layer { expected: encrypted.plain_digest(&key, &ids), encrypted, key });
+            let layer =
+                Arc::new(Layer { expected: encrypted.plain_digest(&key, &layer_diff_ids), encrypted, key });
             let digest = match &layer.expected {
                 Some(digest) => digest.clone(),
                 None => self.verify(&layer).await?,

@@ -63,30 +63,37 @@ impl<'a> Gate<'a> {
                 windows
                     .push(Window::take(&mut bytes, u64::MAX).map_err(|error| invalid(&error.to_string()))?);
             }
-            let follows =
+            let is_consecutive =
                 |pair: &[Window]| pair[0].target.end == pair[1].target.start && pair[0].base == pair[1].base;
-            let first =
-                if bytes.is_empty() && windows.windows(2).all(follows) { windows.first() } else { None };
-            let first = first.ok_or_else(|| {
-                invalid(&format!("a delta needs 1 to {DELTA_WINDOWS_MAX} windows in a row"))
-            })?;
+            let is_valid = bytes.is_empty() && !windows.is_empty() && windows.windows(2).all(is_consecutive);
+            if !is_valid {
+                return Err(invalid(&format!("a delta needs 1 to {DELTA_WINDOWS_MAX} windows in a row")));
+            }
+            let first = &windows[0];
+
             let base = self.readable(context, Digest::parse(&first.base).ok().as_slice()).await?.pop();
             let base = base.filter(|base| matches!(deltas.patchable_size(repository, base), Ok(Some(_))));
             let base = base.ok_or_else(|| invalid("the base of the delta is not available"))?;
             let base = self.registry.local.blob(repository, &base).await?.0.into_blob();
+
             // An interrupted request may have written a part of the first window. Those bytes are skipped.
-            let held = self.registry.upkeep.uploads.upload(self.caller, repository, upload).await?.offset;
-            let at = if first.target.contains(&held) { held } else { first.target.start };
-            let mut known = (at - first.target.start) as usize;
-            let mut writer =
-                self.registry.upkeep.uploads.append(self.caller, repository, upload, Some(at)).await?;
+            let uploaded = self.registry.upkeep.uploads.upload(self.caller, repository, upload).await?.offset;
+            let write_offset = if first.target.contains(&uploaded) { uploaded } else { first.target.start };
+            let mut bytes_to_skip = (write_offset - first.target.start) as usize;
+            let mut writer = self
+                .registry
+                .upkeep
+                .uploads
+                .append(self.caller, repository, upload, Some(write_offset))
+                .await?;
             let received = windows.iter().map(|window| window.to_bytes().len() as u64).sum();
             let mut rebuilt = 0;
             for window in windows {
                 let bytes =
                     deltas.apply_window(&base, window).await?.map_err(|error| invalid(&error.to_string()))?;
                 rebuilt += bytes.len() as u64;
-                writer.write(bytes.slice(std::mem::take(&mut known)..)).await?;
+                writer.write(bytes.slice(bytes_to_skip..)).await?;
+                bytes_to_skip = 0;
             }
             deltas.saved_bytes.inc_by(rebuilt.saturating_sub(received));
             Ok(writer.close().await?)

@@ -58,11 +58,12 @@ impl<'a> Gate<'a> {
         digest: &Digest,
         from: Option<&RepositoryName>,
     ) -> Result<bool, Error> {
-        let held = self.registry.collector.want_everywhere(repository, digest).await.is_ok()
+        let is_in_target = self.registry.collector.want_everywhere(repository, digest).await.is_ok()
             && self.registry.local.view()?.blob(repository, digest)?.is_some();
         let candidates = match from {
-            _ if held => Vec::new(),
-            Some(from) => Vec::from_iter(self.caller.may(from, Action::Pull).then(|| from.clone())),
+            _ if is_in_target => Vec::new(),
+            Some(from) if self.caller.may(from, Action::Pull) => vec![from.clone()],
+            Some(_) => Vec::new(),
             None => find_sources(&self.registry.local.view()?, self.caller, digest)?,
         };
         let mut source = None;
@@ -77,7 +78,7 @@ impl<'a> Gate<'a> {
                 break;
             }
         }
-        if !held && source.is_none() {
+        if !is_in_target && source.is_none() {
             source = self.fetch_from_member(digest, from).await;
             if source.is_none() {
                 return Ok(false);
@@ -167,8 +168,9 @@ impl<'a> Gate<'a> {
             };
             let upstream = RequestContext { repository, namespace: None, ..context.clone() };
             let exists = self.registry.local.view()?.repository_exists(&context.repository)?;
-            let counts = explicit || (!exists && self.may_mount_meant(&upstream, digest).await?);
-            self.check_meanings(context, vec![if counts { upstream } else { context.clone() }])
+            let means_upstream = explicit || (!exists && self.may_mount_meant(&upstream, digest).await?);
+            let meant = if means_upstream { upstream } else { context.clone() };
+            self.check_meanings(context, vec![meant])
         })
     }
 

@@ -89,8 +89,9 @@ impl Gate<'_> {
     ) -> bool {
         let Some(push) = Push::new(context, digest, client) else { return false };
         let until = self.registry.shared.recent_pushes.0.get(&push);
-        let is_shared = || push.session(self.registry).get(PUSHED) == Ok(Some(true));
-        (until.is_some_and(|until| self.registry.local.runtime.clock.monotonic() < until) || is_shared())
-            && self.caller.is_entitled(&context.repository, Action::Push)
+        let was_pushed_here =
+            until.is_some_and(|until| self.registry.local.runtime.clock.monotonic() < until);
+        let was_pushed = was_pushed_here || push.session(self.registry).get(PUSHED) == Ok(Some(true));
+        was_pushed && self.caller.is_entitled(&context.repository, Action::Push)
     }
 }

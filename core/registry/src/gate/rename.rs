@@ -24,8 +24,14 @@ const ROUNDS_MAX: usize = 5;
 /// The time limit for one step of deleting the old name. Steps are repeated until the repository is empty.
 const DELETED_WITHIN: Duration = Duration::from_secs(60);
 
-/// The image of each tag, and when it was pushed.
-type Tags = BTreeMap<Tag, (Digest, Option<u64>)>;
+/// The image of a tag, and when it was pushed.
+#[derive(PartialEq, Eq)]
+struct TagTarget {
+    image: Digest,
+    pushed_ms: Option<u64>,
+}
+
+type Tags = BTreeMap<Tag, TagTarget>;
 
 /// The result of a rename.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +54,9 @@ impl<'a> Gate<'a> {
             let (mut tags, mut copied) = self.check_rename(&from.repository, &to.repository).await?;
             for _ in 0..ROUNDS_MAX {
                 Box::pin(self.copy_repository(from, to, &tags, &copied)).await?;
-                copied = std::mem::replace(&mut tags, tags_of(registry, &from.repository).await?);
+                let current = tags_of(registry, &from.repository).await?;
+                copied = tags;
+                tags = current;
                 if tags == copied {
                     let in_bin = Box::pin(delete_copied(registry, &from.repository, &copied)).await?;
                     let tags = registry.local.view()?.usage(&to.repository)?.tags;
@@ -130,15 +138,15 @@ impl<'a> Gate<'a> {
             self.copy_image(from, &to.repository, image, Original::IsDeleted).await?;
         }
         let mut oldest_first = Vec::from_iter(tags);
-        oldest_first.sort_by_key(|(_, (_, pushed_ms))| *pushed_ms);
+        oldest_first.sort_by_key(|(_, target)| target.pushed_ms);
         let mut new_tags = DatedTags::new(&registry.pusher, to);
-        for (tag, (image, pushed_ms)) in oldest_first {
+        for (tag, TagTarget { image, pushed_ms }) in oldest_first {
             if local.view()?.manifest_head(&to.repository, image)?.is_none() {
                 self.copy_image(from, &to.repository, image, Original::IsDeleted).await?;
             }
             let record = local.view()?.manifest_record(&to.repository, image)?;
             let ManifestRecord { digest, media_type, bytes, .. } = record.ok_or(Error::ManifestUnknown)?;
-            let replaced = copied.get(tag).map(|(earlier, _)| earlier.clone());
+            let replaced = copied.get(tag).map(|earlier| earlier.image.clone());
             new_tags.set(Manifest { digest, media_type, bytes }, tag, *pushed_ms, replaced).await?;
         }
         registry.fetcher.names.replicated(&to.repository).await.map(drop)
@@ -146,7 +154,8 @@ impl<'a> Gate<'a> {
 }
 
 async fn tags_of(registry: &Registry, repository: &RepositoryName) -> Result<Tags, Error> {
-    if registry.contents().repository(repository).await?.complete()?.1 != Freshness::Current {
+    let freshness = registry.contents().repository(repository).await?.complete()?.1;
+    if freshness != Freshness::Current {
         let why = format!("a member that does not answer may have newer tags of {repository}: try again");
         return Err(Error::Unavailable(why));
     }
@@ -158,17 +167,18 @@ async fn tags_of(registry: &Registry, repository: &RepositoryName) -> Result<Tag
     for row in scan(page) {
         let (tag, image) = row?;
         let pushed_ms = view.tagged_since(repository, &tag, &image)?;
-        tags.insert(tag, (image, pushed_ms));
+        tags.insert(tag, TagTarget { image, pushed_ms });
     }
     Ok(tags)
 }
 
 /// Whether `whole` has each tag of `part` with the same image and push time, as an interrupted rename leaves them.
 fn has_all(whole: &Tags, part: &Tags) -> bool {
-    part.iter().all(|(tag, (image, pushed_ms))| {
-        let Some((other, other_ms)) = whole.get(tag) else { return false };
-        let has_own_time = signature_subject(tag).is_some() || pushed_ms.is_none() || other_ms.is_none();
-        image == other && (has_own_time || pushed_ms == other_ms)
+    part.iter().all(|(tag, in_part)| {
+        let Some(in_whole) = whole.get(tag) else { return false };
+        let may_differ_in_time =
+            signature_subject(tag).is_some() || in_part.pushed_ms.is_none() || in_whole.pushed_ms.is_none();
+        in_part.image == in_whole.image && (may_differ_in_time || in_part.pushed_ms == in_whole.pushed_ms)
     })
 }
 
@@ -186,8 +196,9 @@ async fn delete_copied(
     Actor::deleting_at(began_ms).run(deleting).await?;
     let mut deleted = registry.bin().list(&BinScope::Repository(repository.clone()), &|_| true).await?.images;
     deleted.retain(|image| {
-        let known = image.tag.as_ref().and_then(|tag| copied.get(tag));
-        image.deleted_ms >= began_ms && known.is_none_or(|(digest, _)| *digest != image.digest)
+        let copy = image.tag.as_ref().and_then(|tag| copied.get(tag));
+        let was_copied = copy.is_some_and(|copy| copy.image == image.digest);
+        image.deleted_ms >= began_ms && !was_copied
     });
     Ok(deleted.into_iter().filter_map(|image| image.tag).collect())
 }

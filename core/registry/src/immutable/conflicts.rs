@@ -54,8 +54,11 @@ impl TagConflict {
         let Self { repository, tag, kept, .. } = self;
         let known = Self::find(&registry.local.view()?, repository, tag)?;
         write_row(registry, format!("{PREFIX}{repository}:{tag}"), self).await?;
+        let is_unchanged = known.is_some_and(|known| known.kept == *kept && known.rejected == self.rejected);
+        if is_unchanged {
+            return Ok(());
+        }
         match self.rejected.last() {
-            _ if known.is_some_and(|known| known.kept == *kept && known.rejected == self.rejected) => {}
             Some(rejected) => {
                 tracing::warn!(%repository, %tag, %kept, %rejected, "two images were pushed to an immutable tag; the earlier one keeps it, and the other can be pulled by its digest");
             }
@@ -93,7 +96,8 @@ impl Replicas {
             let repository = &conflict.repository;
             conflict.rejected.retain(|image| {
                 let change = view.change(repository, &Reference::Digest(image.clone()));
-                !change.is_ok_and(|change| change.is_some_and(|change| change.target.is_none()))
+                let is_deleted = matches!(change, Ok(Some(change)) if change.target.is_none());
+                !is_deleted
             });
             let is_current = view.tag(repository, &conflict.tag)?.as_ref() == Some(&conflict.kept);
             if is_current && (was_deletion || !conflict.rejected.is_empty()) {

@@ -10,15 +10,15 @@ use super::ReceivedChange;
 
 /// The latest change of a tag on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct TagState {
     pub(super) target: Option<Digest>,
     pub(super) stamp: Stamp,
     pub(super) pushed_ms: u64,
 }
 
 /// The node that decides.
-pub(super) struct Situation {
-    pub(super) own: NodeId,
+pub(super) struct DecidingNode {
+    pub(super) id: NodeId,
     pub(super) is_cache: bool,
     /// Since when the node has had the immutability rule for the tag.
     pub(super) rule_since_ms: u64,
@@ -28,10 +28,10 @@ pub(super) struct Situation {
 pub(super) enum Decision {
     Ignore,
     /// Merge the change.
-    Take,
+    Merge,
     /// Record a conflict. With `restored_ms`, write a restoration at that time; otherwise merge the change if it is
     /// newer.
-    Settle {
+    Conflict {
         kept: Digest,
         pushed_ms: u64,
         rejected: Option<Digest>,
@@ -39,74 +39,81 @@ pub(super) enum Decision {
     },
 }
 
-pub(super) fn decide(held: Option<&Held>, received: &ReceivedChange, node: &Situation) -> Decision {
+pub(super) fn decide(known: Option<&TagState>, received: &ReceivedChange, node: &DecidingNode) -> Decision {
     let time_ms = received.stamp.time_ms;
-    let is_newer = held.is_none_or(|held| held.stamp < received.stamp);
-    let latest_wins = if is_newer { Decision::Take } else { Decision::Ignore };
+    let is_newer = known.is_none_or(|known| known.stamp < received.stamp);
+    let latest_wins = if is_newer { Decision::Merge } else { Decision::Ignore };
     // The change is a restoration if its attested push is earlier than the change itself.
-    let restored = received.attestation.as_ref().filter(|attested| attested.pushed_ms < time_ms);
-    let restored = restored.zip(received.target.as_ref());
-    let accept = |kept: &Digest, pushed_ms, rejected| Decision::Settle {
+    let restoration = received.attestation.as_ref().filter(|attested| attested.pushed_ms < time_ms);
+    let restoration = restoration.zip(received.target.as_ref());
+    let accept = |kept: &Digest, pushed_ms, rejected| Decision::Conflict {
         kept: kept.clone(),
         pushed_ms,
         rejected,
         restored_ms: None,
     };
-    let Some((held, current)) = held.and_then(|held| Some((held, held.target.as_ref()?))) else {
-        return match restored {
+
+    // The tag is unknown or deleted on this node.
+    let Some((known, current)) = known.and_then(|known| Some((known, known.target.as_ref()?))) else {
+        return match restoration {
             Some((attested, kept)) if is_newer => accept(kept, attested.pushed_ms, attested.rejected.clone()),
             _ => latest_wins,
         };
     };
-    let is_same = received.target.as_ref() == Some(current);
-    match restored {
-        Some((attested, kept)) if is_same && (is_newer || attested.pushed_ms < held.pushed_ms) => {
-            return accept(kept, attested.pushed_ms.min(held.pushed_ms), attested.rejected.clone());
+
+    // Restorations and old changes that need no comparison of the pushes.
+    let is_same_image = received.target.as_ref() == Some(current);
+    match restoration {
+        Some((attested, kept)) if is_same_image && (is_newer || attested.pushed_ms < known.pushed_ms) => {
+            return accept(kept, attested.pushed_ms.min(known.pushed_ms), attested.rejected.clone());
         }
         Some((attested, kept)) if node.is_cache && is_newer => {
             return accept(kept, attested.pushed_ms, Some(current.clone()));
         }
         None if !is_newer && node.is_cache => return Decision::Ignore,
-        None if is_newer && predates_rule(held, received, node) => return Decision::Take,
+        None if is_newer && predates_rule(known, received, node) => return Decision::Merge,
         _ => {}
     }
-    if is_same {
+    if is_same_image {
         return Decision::Ignore;
     }
     // A cache may have been away while the rule was lifted, so it leaves the decision to the storage members.
     if node.is_cache {
-        let follows = received.attestation.is_some() || held.stamp.time_ms == 0;
+        let follows = received.attestation.is_some() || known.stamp.time_ms == 0;
         return if follows { latest_wins } else { Decision::Ignore };
     }
-    let pushed_ms = restored.map_or(time_ms, |(attested, _)| attested.pushed_ms);
+
+    // A storage member keeps the earlier push.
+    let pushed_ms = restoration.map_or(time_ms, |(attested, _)| attested.pushed_ms);
     // A push from before the rule does not compete: it may have been replaced legitimately while its member was away.
-    let competes = restored.is_some() || pushed_ms >= node.rule_since_ms.max(1);
+    let competes = restoration.is_some() || pushed_ms >= node.rule_since_ms.max(1);
     match &received.target {
-        Some(other) if competes && (pushed_ms, other) < (held.pushed_ms, current) => Decision::Settle {
-            kept: other.clone(),
+        Some(rival) if competes && (pushed_ms, rival) < (known.pushed_ms, current) => Decision::Conflict {
+            kept: rival.clone(),
             pushed_ms,
             rejected: Some(current.clone()),
-            restored_ms: (!is_newer).then(|| held.stamp.time_ms.max(pushed_ms) + 1),
+            restored_ms: (!is_newer).then(|| known.stamp.time_ms.max(pushed_ms) + 1),
         },
-        other if is_newer => Decision::Settle {
+        target if is_newer => Decision::Conflict {
             kept: current.clone(),
-            pushed_ms: held.pushed_ms,
-            rejected: other.clone(),
-            restored_ms: Some(time_ms.max(held.pushed_ms) + 1),
+            pushed_ms: known.pushed_ms,
+            rejected: target.clone(),
+            restored_ms: Some(time_ms.max(known.pushed_ms) + 1),
         },
         _ => Decision::Ignore,
     }
 }
 
 /// Whether a change was made while the tag could still be changed.
-fn predates_rule(held: &Held, received: &ReceivedChange, node: &Situation) -> bool {
+fn predates_rule(known: &TagState, received: &ReceivedChange, node: &DecidingNode) -> bool {
     let is_attested = received.attestation.is_some();
     // A tag from before the node joined has the time 0, although the node may have had the rule long before.
-    let is_from_before_joining = held.stamp == Stamp { time_ms: 0, node: node.own };
-    received.stamp.time_ms < node.rule_since_ms
-        // Retention backdates its deletions, so the time of a deletion counts only with an attestation.
-        && (received.target.is_some() || is_attested)
-        && (!is_from_before_joining || is_attested && received.stamp.time_ms > 0)
+    let is_from_before_joining = known.stamp == Stamp { time_ms: 0, node: node.id };
+    let is_before_rule = received.stamp.time_ms < node.rule_since_ms;
+    // Retention backdates its deletions, so the time of a deletion counts only with an attestation.
+    let has_reliable_time = received.target.is_some() || is_attested;
+    let has_attested_time = is_attested && received.stamp.time_ms > 0;
+    is_before_rule && has_reliable_time && (!is_from_before_joining || has_attested_time)
 }
 
 #[cfg(test)]
@@ -123,7 +130,7 @@ mod tests {
         id: u8,
         rule_since_ms: Option<u64>,
         is_cache: bool,
-        held: Held,
+        known: TagState,
     }
 
     fn image(number: u8) -> Option<Digest> {
@@ -137,12 +144,12 @@ mod tests {
             id,
             rule_since_ms,
             is_cache: false,
-            held: Held { target: image(target), stamp, pushed_ms: time_ms.max(1) },
+            known: TagState { target: image(target), stamp, pushed_ms: time_ms.max(1) },
         }
     }
 
     fn send(from: &Node, to: &mut Node) {
-        let Held { target, stamp, pushed_ms } = from.held.clone();
+        let TagState { target, stamp, pushed_ms } = from.known.clone();
         let change = NameChange {
             repository: RepositoryName::parse("a").unwrap(),
             name: Reference::parse("v1").unwrap(),
@@ -154,22 +161,22 @@ mod tests {
         let attests = from.rule_since_ms.is_some() && !from.is_cache;
         let attestation = attests.then_some(Attestation { pushed_ms, rejected: None });
         let own = NodeId([to.id; 32]);
-        let taken = Held { target, stamp, pushed_ms: stamp.time_ms };
+        let taken = TagState { target, stamp, pushed_ms: stamp.time_ms };
         let decision = match to.rule_since_ms {
             Some(rule_since_ms) => {
-                let situation = Situation { own, is_cache: to.is_cache, rule_since_ms };
-                decide(Some(&to.held), &ReceivedChange { change, attestation }, &situation)
+                let deciding = DecidingNode { id: own, is_cache: to.is_cache, rule_since_ms };
+                decide(Some(&to.known), &ReceivedChange { change, attestation }, &deciding)
             }
-            None if stamp > to.held.stamp => Decision::Take,
+            None if stamp > to.known.stamp => Decision::Merge,
             None => Decision::Ignore,
         };
         match decision {
             Decision::Ignore => {}
-            Decision::Take => to.held = taken,
-            Decision::Settle { kept, pushed_ms, restored_ms, .. } => {
+            Decision::Merge => to.known = taken,
+            Decision::Conflict { kept, pushed_ms, restored_ms, .. } => {
                 let stamp =
-                    restored_ms.map_or(stamp.max(to.held.stamp), |time_ms| Stamp { time_ms, node: own });
-                to.held = Held { target: Some(kept), stamp, pushed_ms };
+                    restored_ms.map_or(stamp.max(to.known.stamp), |time_ms| Stamp { time_ms, node: own });
+                to.known = TagState { target: Some(kept), stamp, pushed_ms };
             }
         }
     }
@@ -186,10 +193,10 @@ mod tests {
                     let [from, to] = [33, 48].map(|shift| (seed >> shift) as usize % nodes.len());
                     send(&nodes[from].clone(), &mut nodes[to]);
                 }
-                nodes.iter().map(|node| node.held.clone()).collect::<Vec<_>>()
+                nodes.iter().map(|node| node.known.clone()).collect::<Vec<_>>()
             };
             let settled = exchange(&mut nodes);
-            assert!(settled.iter().all(|held| held.target == image(winner)), "{nodes:#?}");
+            assert!(settled.iter().all(|known| known.target == image(winner)), "{nodes:#?}");
             assert_eq!(exchange(&mut nodes), settled);
         }
     }

@@ -81,15 +81,24 @@ impl Plan<'_> {
     /// has undone on its own.
     fn forget_outdated(&mut self) -> Result<(), LedgerError> {
         for (name, known) in &self.known {
-            let stamp = match name {
-                _ if !self.is_return => Some(NewStamp::Forgotten),
+            if !self.is_return {
+                self.stamps.insert(name.clone(), NewStamp::Forgotten);
+                continue;
+            }
+            match name {
                 Reference::Tag(tag) => {
-                    (self.view.tag(self.repository, tag)? != known.target).then_some(NewStamp::Forgotten)
+                    let has_changed = self.view.tag(self.repository, tag)? != known.target;
+                    if has_changed {
+                        self.stamps.insert(name.clone(), NewStamp::Forgotten);
+                    }
                 }
-                Reference::Digest(digest) => (known.target.is_none() && self.has(digest)?)
-                    .then_some(NewStamp::Brought(known.stamp.time_ms + 1)),
-            };
-            self.stamps.extend(stamp.map(|stamp| (name.clone(), stamp)));
+                Reference::Digest(digest) => {
+                    let was_pushed_again = known.target.is_none() && self.has_manifest(digest)?;
+                    if was_pushed_again {
+                        self.stamps.insert(name.clone(), NewStamp::Brought(known.stamp.time_ms + 1));
+                    }
+                }
+            }
         }
         Ok(())
     }
@@ -108,7 +117,8 @@ impl Plan<'_> {
             }
             // An incomplete copy of another member's image keeps the time 0, so that it replaces no complete image.
             let is_copy = current.is_some_and(|known| known.signature.is_some());
-            if !self.has(&image)? || is_copy && !self.has_all_of(&image)? {
+            let is_incomplete = !self.has_manifest(&image)? || (is_copy && !self.has_all_of(&image)?);
+            if is_incomplete {
                 self.stamps.insert(name, NewStamp::Forgotten);
                 continue;
             }
@@ -129,13 +139,15 @@ impl Plan<'_> {
         let _ = view.walk_image(repository, image, ImageParts::EntriesAndReferrers, |digest, facts| {
             let name = Reference::Digest(digest);
             let after_ms = known.get(&name).map_or(0, |known| known.stamp.time_ms + 1);
-            stamps.extend(facts.map(|_| (name, NewStamp::Brought(time_ms.max(after_ms)))));
+            if facts.is_some() {
+                stamps.insert(name, NewStamp::Brought(time_ms.max(after_ms)));
+            }
             Ok::<_, LedgerError>(())
         })?;
         Ok(())
     }
 
-    fn has(&self, manifest: &Digest) -> Result<bool, LedgerError> {
+    fn has_manifest(&self, manifest: &Digest) -> Result<bool, LedgerError> {
         Ok(self.view.manifest_head(self.repository, manifest)?.is_some())
     }
 
@@ -144,7 +156,7 @@ impl Plan<'_> {
         let walked = self.view.walk_image(self.repository, image, ImageParts::Entries, |_, facts| {
             has_all &= facts.is_some();
             let references = facts.unwrap_or_default().references;
-            for blob in references.iter().filter(|one| one.kind == ReferenceKind::Blob && !one.foreign) {
+            for blob in references.iter().filter(|part| part.kind == ReferenceKind::Blob && !part.foreign) {
                 has_all &= self.view.blob(self.repository, &blob.digest)?.is_some();
             }
             Ok::<_, LedgerError>(())

@@ -94,7 +94,7 @@ impl InternalRegistry {
             let unused = view.unused_since(ReferenceKind::Manifest, repository, image)?;
             drop(view);
             if let Some(deletion) = deletion
-                && unused.is_some_and(|one| one.cause == UnusedCause::Pushed)
+                && unused.is_some_and(|unused| unused.cause == UnusedCause::Pushed)
             {
                 // Merge the setting of the tag that this node has missed. With the time 0, it loses against the
                 // deletion.

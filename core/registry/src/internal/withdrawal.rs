@@ -18,7 +18,7 @@ pub const WITHDRAWN_PREFIX: &str = "withdrawn.local/";
 
 type Names = HashSet<(RepositoryName, Reference)>;
 
-fn has(names: &Names, change: &NameChange) -> bool {
+fn contains_name_of(names: &Names, change: &NameChange) -> bool {
     names.contains(&(change.repository.clone(), change.name.clone()))
 }
 
@@ -43,8 +43,8 @@ impl Withdrawal<'_> {
             if withdrawn.is_empty() {
                 return Ok(0);
             }
-            let deletions =
-                view.find_changes(|change, _| change.target.is_none() && !has(&withdrawn, change))?;
+            let deletions = view
+                .find_changes(|change, _| change.target.is_none() && !contains_name_of(&withdrawn, change))?;
             let names = |after: Option<&RepositoryName>, limit| {
                 view.repositories(after.map(|name| name.as_str()), limit)
             };
@@ -68,7 +68,9 @@ impl Withdrawal<'_> {
         repository: &RepositoryName,
         withdrawn: &Names,
     ) -> Result<u64, Error> {
-        let applies_to = |change: &NameChange| has(withdrawn, change);
+        let applies_to = |change: &NameChange| contains_name_of(withdrawn, change);
+
+        // Find the withdrawn tags and manifests.
         let mut tags = Vec::new();
         let mut after = None;
         loop {
@@ -94,8 +96,9 @@ impl Withdrawal<'_> {
                 manifests.push(digest);
             }
         }
+
+        // Copy them aside. If the name is too long with the prefix, the images are deleted without a copy.
         let local = &self.registry.local;
-        // If the name is too long with the prefix, the images are deleted without a copy.
         if let Ok(aside) = RepositoryName::parse(&format!("{WITHDRAWN_PREFIX}{repository}")) {
             for digest in &manifests {
                 self.copy(view, repository, &aside, digest).await?;
@@ -107,7 +110,9 @@ impl Withdrawal<'_> {
                     .await?;
             }
         }
-        let withdrawn = manifests.iter().chain(tags.iter().map(|(_, image)| image)).cloned().collect();
+
+        // Delete the originals.
+        let withdrawn_images = manifests.iter().chain(tags.iter().map(|(_, image)| image)).cloned().collect();
         for (tag, _) in tags {
             local.submit(Command::DeleteTag { repository: repository.clone(), tag, only_if: None }).await??;
         }
@@ -119,11 +124,13 @@ impl Withdrawal<'_> {
             for digest in manifests {
                 let delete =
                     Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
-                refused.extend(local.submit(delete).await?.is_err().then_some(digest));
+                if local.submit(delete).await?.is_err() {
+                    refused.push(digest);
+                }
             }
             if refused.len() == before {
                 // Remove the images from the recycle bin too, so that nobody can restore them.
-                bin::forget(local, repository, &withdrawn, u64::MAX).await?;
+                bin::forget(local, repository, &withdrawn_images, u64::MAX).await?;
                 return Ok(count);
             }
             manifests = refused;
@@ -139,7 +146,7 @@ impl Withdrawal<'_> {
     ) -> Result<(), Error> {
         let local = &self.registry.local;
         let Some(record) = view.manifest_record(from, digest)? else { return Ok(()) };
-        for blob in record.facts.references.iter().filter(|one| one.kind == ReferenceKind::Blob) {
+        for blob in record.facts.references.iter().filter(|part| part.kind == ReferenceKind::Blob) {
             let mount = Command::MountBlob {
                 from: from.clone(),
                 repository: to.clone(),

@@ -91,7 +91,9 @@ impl Indexer {
                 continue;
             }
             if let Some(layers) = self.layers_of(&repository, &digest).await {
-                waiting.drain(..(waiting.len() + 1).saturating_sub(WAITING_MAX));
+                // Make room by dropping the oldest images.
+                let excess = (waiting.len() + 1).saturating_sub(WAITING_MAX);
+                waiting.drain(..excess);
                 let until = self.local.runtime.clock.monotonic() + LAYERS_WITHIN;
                 waiting.push_back(Waiting { repository, digest, layers, until });
             }
@@ -136,9 +138,8 @@ impl Indexer {
             // mirrored layer, and members that share a bucket might each download it. They request the index on demand.
             let is_shared =
                 self.local.blobs.sharing(&layer.digest) != Sharing::Own && !self.has_soci_view(repository);
-            if (self.fetcher.sources.is_mirrored(repository) || is_shared)
-                && self.local.index_duties.of(&layer.digest).is_none()
-            {
+            let needs_duty = self.fetcher.sources.is_mirrored(repository) || is_shared;
+            if needs_duty && self.local.index_duties.of(&layer.digest).is_none() {
                 continue;
             }
             let indexed = self.layers.index_layer(&source, &layer).await;

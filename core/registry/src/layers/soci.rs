@@ -74,12 +74,12 @@ impl Indexer {
 
     async fn try_to_publish(&self, repository: &RepositoryName, image: &Digest) -> Result<(), Error> {
         let Some(layers) = self.layers_of(repository, image).await else { return Ok(()) };
-        if !self
+        let has_index = !self
             .reader
             .referrers(repository, image, &[ARTIFACT_TYPE.to_owned()], None)?
             .descriptors
-            .is_empty()
-        {
+            .is_empty();
+        if has_index {
             return Ok(());
         }
         let context = RequestContext::by_owner(repository);

@@ -9,7 +9,7 @@ use dockless_local::Error;
 use dockless_oci::Digest;
 
 use super::evidence::ASKED_MAX;
-use super::{Finding, PolicyViolation, REFUSED_FOR, Reach};
+use super::{Cached, Finding, PolicyViolation, REFUSED_FOR, Reach};
 use crate::policy::TrustPolicy;
 use crate::settings::PolicyRule;
 
@@ -41,18 +41,19 @@ impl TrustPolicy {
     ) -> Result<Option<PolicyViolation>, Error> {
         let repository = &context.repository;
         let clock = &self.local.runtime.clock;
-        let key = (repository.clone(), blob.clone());
+        let blob_key = (repository.clone(), blob.clone());
         let mut search = Search { policy: self, rule, context, blob, reason: None, failure: None };
-        if search.any_is_served(self.caches.parents.get(&key).as_slice(), Reach::Ledger).await {
+        if search.any_is_served(self.caches.parents.get(&blob_key).as_slice(), Reach::Ledger).await {
             return Ok(None);
         }
         let ledger_index = self.local.view()?.index();
-        let key = (key.0, key.1, rule.id);
-        let known = self.caches.refused_blobs.get(&key);
-        if let Some((violation, ..)) =
-            known.filter(|known| known.1 == ledger_index && clock.monotonic() < known.2)
+        let (key_repository, key_blob) = blob_key;
+        let key = (key_repository, key_blob, rule.id);
+        if let Some(cached) = self.caches.refused_blobs.get(&key)
+            && cached.ledger_index == ledger_index
+            && clock.monotonic() < cached.holds_until
         {
-            return Ok(Some(violation));
+            return Ok(Some(cached.value));
         }
         if search.run().await? {
             return Ok(None);
@@ -63,14 +64,14 @@ impl TrustPolicy {
             "no image with a trusted signature that meets the rule uses it".to_owned()
         };
         match search.reason {
-            Some(first) => reason = format!("{reason}; {first}"),
+            Some(user_reason) => reason = format!("{reason}; {user_reason}"),
             // No known manifest references the blob, so its image counts as not scanned yet.
             None if serves_unscanned(rule) => return Ok(None),
             None => {}
         }
         let violation = PolicyViolation::new(rule, &format!("the blob {blob} of {repository}"), &reason);
         let holds_until = clock.monotonic() + REFUSED_FOR;
-        self.caches.refused_blobs.insert(key, (violation.clone(), ledger_index, holds_until));
+        self.caches.refused_blobs.insert(key, Cached { value: violation.clone(), ledger_index, holds_until });
         Ok(Some(violation))
     }
 
@@ -141,7 +142,9 @@ impl Search<'_> {
                     return true;
                 }
                 Ok(false) | Err(Error::ManifestUnknown) => {}
-                Err(error) => drop(self.failure.get_or_insert(error)),
+                Err(error) => {
+                    self.failure.get_or_insert(error);
+                }
             }
         }
         false

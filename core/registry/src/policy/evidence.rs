@@ -89,13 +89,15 @@ impl TrustPolicy {
         };
         let places = signature_places(Some(rule), context);
         let mut search = Search::default();
+
+        // First, try the signatures that this node has.
         for image in candidates()? {
-            if let Some(proof) = self.held_proof(rule, &places, &image, &mut search).await {
+            if let Some(proof) = self.local_proof(rule, &places, &image, &mut search).await {
                 self.watch_for_withdrawal(&proof);
                 // The image is not in the ledger (an engine has it), so only a recorded use keeps its signature from
                 // garbage collection.
                 if self.local.view()?.manifest_head(repository, &image)?.is_none() {
-                    let holder = &proof.holder.0;
+                    let (holder, _) = &proof.holder;
                     self.reader.note_use(&proof.repository, &Reference::Digest(holder.clone()), holder).await;
                 }
                 return Ok(Ok(proof));
@@ -104,15 +106,17 @@ impl TrustPolicy {
         if reach == Reach::Ledger {
             return search.failure.map_or(Ok(Err(search.refused)), Err);
         }
+
+        // Then fetch signatures from the sources.
         if !self.fetcher.sources.is_empty() {
             let mut asked = HashSet::new();
             // Whether to search the sources for indexes that list the manifest. That is too slow for a mere warning,
             // and needless for a request by tag, which does not follow from an index. For a blob, it was done already.
-            let discovers =
+            let should_discover =
                 rule.mode == PolicyMode::Enforce && !matches!(wanted, Wanted::Image | Wanted::ForBlob);
             for is_last_round in [false, true] {
                 if is_last_round
-                    && discovers
+                    && should_discover
                     && let Err(error) = self.discover_parents(context, digest).await
                 {
                     search.failure.get_or_insert(error);
@@ -127,17 +131,19 @@ impl TrustPolicy {
                             search.failure = self.gather_signatures(&place.repository, &image).await.err();
                         }
                     }
-                    if let Some(proof) = self.held_proof(rule, &places, &image, &mut search).await {
+                    if let Some(proof) = self.local_proof(rule, &places, &image, &mut search).await {
                         return Ok(Ok(proof));
                     }
                 }
             }
         }
-        let mut is_absent = search.failure.map_or(Ok(()), Err);
+
+        // No signature is trusted. That is a refusal only if no source has failed to answer.
+        let mut confirmation = search.failure.map_or(Ok(()), Err);
         for place in &places {
-            is_absent = is_absent.and(self.fetcher.confirm_absent(&place.repository, None).await);
+            confirmation = confirmation.and(self.fetcher.confirm_absent(&place.repository, None).await);
         }
-        match is_absent {
+        match confirmation {
             Ok(()) => Ok(Err(search.refused)),
             Err(error) => Err(Error::Unavailable(format!(
                 "the signatures of {repository}@{digest} cannot be checked at present: {error}"
@@ -173,8 +179,10 @@ impl TrustPolicy {
         if self.fetcher.sources.is_empty() {
             return;
         }
-        let name =
-            proof.holder.1.clone().map_or_else(|| Reference::Digest(proof.holder.0.clone()), Reference::Tag);
+        let name = match &proof.holder {
+            (_, Some(tag)) => Reference::Tag(tag.clone()),
+            (digest, None) => Reference::Digest(digest.clone()),
+        };
         let reader = self.reader.clone();
         let fetcher = self.fetcher.clone();
         let repository = proof.repository.clone();
@@ -189,7 +197,7 @@ impl TrustPolicy {
     }
 
     /// A trusted signature of `image` among those that the ledger lists.
-    async fn held_proof(
+    async fn local_proof(
         &self,
         rule: &PolicyRule,
         places: &[RequestContext],
@@ -197,8 +205,14 @@ impl TrustPolicy {
         search: &mut Search,
     ) -> Option<Proof> {
         for place in places {
-            let holders = self.reader.signature_holders(&place.repository, image);
-            for holder in holders.map_err(|error| search.failure.get_or_insert(error).clone()).ok()? {
+            let holders = match self.reader.signature_holders(&place.repository, image) {
+                Ok(holders) => holders,
+                Err(error) => {
+                    search.failure.get_or_insert(error);
+                    return None;
+                }
+            };
+            for holder in holders {
                 match self.verify_holder(Some(rule), place, image, &holder.0).await {
                     Ok((checked, holds_until)) if checked.iter().any(Checked::is_valid) => {
                         let image = image.clone();
@@ -209,7 +223,9 @@ impl TrustPolicy {
                         search.refused.extend_from_slice(&checked)
                     }
                     Ok(_) => {}
-                    Err(error) => drop(search.failure.get_or_insert(error)),
+                    Err(error) => {
+                        search.failure.get_or_insert(error);
+                    }
                 }
             }
         }
@@ -227,10 +243,10 @@ impl TrustPolicy {
         let runtime = &self.local.runtime;
         let key =
             (context.repository.clone(), (image.clone(), holder.clone()), rule.map_or(0, |rule| rule.id));
-        if let Some(known) =
-            self.caches.verifications.get(&key).filter(|known| runtime.clock.monotonic() < known.1)
+        if let Some((checked, holds_until)) = self.caches.verifications.get(&key)
+            && runtime.clock.monotonic() < holds_until
         {
-            return Ok(known);
+            return Ok((checked, holds_until));
         }
         let layers = match self.read_manifest(context, holder).await {
             Err(Error::ManifestUnknown) => return Ok((Arc::new([]), Duration::ZERO)),
@@ -279,12 +295,12 @@ impl TrustPolicy {
     fn with_ancestors(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Digest>, Error> {
         let mut all = Vec::new();
         let mut seen = HashSet::new();
-        let mut open = vec![digest.clone()];
-        while let Some(next) = open.pop()
+        let mut pending = vec![digest.clone()];
+        while let Some(next) = pending.pop()
             && all.len() < PARENTS_MAX
         {
             if seen.insert(next.clone()) {
-                open.extend(self.parents_of(repository, &next)?.into_iter().rev());
+                pending.extend(self.parents_of(repository, &next)?.into_iter().rev());
                 all.push(next);
             }
         }
@@ -322,7 +338,7 @@ impl TrustPolicy {
         if self.fetcher.sources.is_mirrored(repository) {
             return Ok(Vec::new());
         }
-        let mut open: Vec<_> = match self.contents.tag_page(context, None, None).await {
+        let mut pending: Vec<_> = match self.contents.tag_page(context, None, None).await {
             Err(Error::NameUnknown) => return Ok(Vec::new()),
             tags => tags?
                 .items
@@ -334,13 +350,13 @@ impl TrustPolicy {
         let mut parents = Vec::new();
         let mut fetched = 0;
         let mut read = 0;
-        while let Some(reference) = open.pop()
+        while let Some(reference) = pending.pop()
             && fetched < DISCOVERED_MAX
             && read < 2 * CANDIDATES_MAX
         {
             read += 1;
-            let held = self.local.manifest_head(repository, &reference);
-            if held.is_ok_and(|head| !media_type::is_index(&head.media_type)) {
+            let local_head = self.local.manifest_head(repository, &reference);
+            if local_head.is_ok_and(|head| !media_type::is_index(&head.media_type)) {
                 continue;
             }
             let manifest = match self.fetcher.find_manifest(context, &reference).await {
@@ -355,7 +371,7 @@ impl TrustPolicy {
                 if used.digest == *digest {
                     parents.push(manifest.digest.clone());
                 } else if used.kind == ReferenceKind::Manifest {
-                    open.push(Reference::Digest(used.digest));
+                    pending.push(Reference::Digest(used.digest));
                 }
             }
         }

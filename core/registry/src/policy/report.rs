@@ -90,12 +90,12 @@ impl TrustPolicy {
             let mut images = vec![digest.clone()];
             let mut verdict = Verdict::Unchecked;
             let mut reason = None;
-            let mut rule = None;
+            let mut reported_rule = None;
             // The report is about the first rule that is not met, or else about one with signers.
-            for next in &rules {
-                let next: &PolicyRule = next;
-                let decision = self.evaluate(next, context, digest, Wanted::Digest, Reach::Sources).await;
-                (verdict, reason) = match decision.map(|one| one.finding.clone()) {
+            for rule in &rules {
+                let rule: &PolicyRule = rule;
+                let decision = self.evaluate(rule, context, digest, Wanted::Digest, Reach::Sources).await;
+                (verdict, reason) = match decision.map(|decision| decision.finding.clone()) {
                     Ok(Finding::Attachment | Finding::Exempt) => (Verdict::Allowed, None),
                     Ok(Finding::Signed(proof)) => {
                         if !images.contains(&proof.image) {
@@ -103,40 +103,41 @@ impl TrustPolicy {
                         }
                         (Verdict::Allowed, None)
                     }
-                    Ok(Finding::Violation(reason)) if next.mode == PolicyMode::Warn => {
+                    Ok(Finding::Violation(reason)) if rule.mode == PolicyMode::Warn => {
                         (Verdict::Warned, Some(reason))
                     }
                     Ok(Finding::Violation(reason)) => (Verdict::Refused, Some(reason)),
                     Err(error) => (Verdict::Unknown, Some(error.to_string())),
                 };
-                if reason.is_some() || rule.is_none() || !next.trust.is_empty() {
-                    rule = Some(next);
+                if reason.is_some() || reported_rule.is_none() || !rule.trust.is_empty() {
+                    reported_rule = Some(rule);
                 }
                 if reason.is_some() {
                     break;
                 }
             }
-            let has_signers = rule.is_some_and(|rule| !rule.trust.is_empty());
+            let has_signers = reported_rule.is_some_and(|rule| !rule.trust.is_empty());
             let mut signatures = Vec::new();
-            let places = signature_places(rule, context);
+            let places = signature_places(reported_rule, context);
             for (image, place) in
                 Vec::from_iter(images.iter().flat_map(|image| std::iter::repeat(image).zip(&places)))
             {
                 for (holder, _) in self.reader.signature_holders(&place.repository, image)? {
                     // Skip the signature on an error: the verdict already names a source that fails.
-                    let Ok((checked, _)) = self.verify_holder(rule, place, image, &holder).await else {
+                    let Ok((checked, _)) = self.verify_holder(reported_rule, place, image, &holder).await
+                    else {
                         continue;
                     };
-                    signatures.extend(checked.iter().map(|one| SignatureReport {
+                    signatures.extend(checked.iter().map(|signature| SignatureReport {
                         digest: image.clone(),
-                        format: one.format,
-                        signer: one.signer.clone(),
-                        trusted: one.is_valid(),
-                        problem: if has_signers { one.problem.clone() } else { None },
+                        format: signature.format,
+                        signer: signature.signer.clone(),
+                        trusted: signature.is_valid(),
+                        problem: if has_signers { signature.problem.clone() } else { None },
                     }));
                 }
             }
-            let policy = rule.map(|rule| rule.repositories.as_str().to_owned());
+            let policy = reported_rule.map(|rule| rule.repositories.as_str().to_owned());
             Ok(TrustReport {
                 policy,
                 verdict,

@@ -9,7 +9,7 @@ use dockless_fetch::RequestContext;
 use dockless_local::Error;
 use dockless_oci::{Digest, RepositoryName};
 
-use super::VALID_FOR;
+use super::{Cached, VALID_FOR};
 use crate::policy::TrustPolicy;
 use crate::settings::ScanPolicy;
 
@@ -26,9 +26,9 @@ impl ScanPolicy {
                 && exception.package.as_ref().is_none_or(|only| only == package)
                 && exception.until_ms.is_none_or(|until_ms| now_ms < until_ms)
         });
-        self.refuse_severity.is_some_and(|lowest| *severity >= lowest)
-            && (fixed.is_some() || !self.ignore_unfixed)
-            && !is_excepted
+        let is_severe = self.refuse_severity.is_some_and(|lowest| *severity >= lowest);
+        let is_ignored_as_unfixed = self.ignore_unfixed && fixed.is_none();
+        is_severe && !is_ignored_as_unfixed && !is_excepted
     }
 }
 
@@ -43,14 +43,17 @@ impl TrustPolicy {
     ) -> Result<Option<Arc<str>>, Error> {
         let key = (context.repository.clone(), digest.clone(), rule_id);
         let now = self.local.runtime.clock.monotonic();
-        let index = self.local.view()?.index();
-        if let Some((reason, ..)) =
-            self.caches.scanned.get(&key).filter(|known| known.1 == index && now < known.2)
+        let ledger_index = self.local.view()?.index();
+        if let Some(cached) = self.caches.scanned.get(&key)
+            && cached.ledger_index == ledger_index
+            && now < cached.holds_until
         {
-            return Ok(reason);
+            return Ok(cached.value);
         }
         let reason = Box::pin(self.examine_scans(rule_id, policy, context, digest)).await?.map(Arc::from);
-        self.caches.scanned.insert(key, (reason.clone(), index, now + VALID_FOR));
+        self.caches
+            .scanned
+            .insert(key, Cached { value: reason.clone(), ledger_index, holds_until: now + VALID_FOR });
         Ok(reason)
     }
 
@@ -71,15 +74,16 @@ impl TrustPolicy {
             return Ok(is_refused.then(|| "no `scan` of this node covers its repository".to_owned()));
         }
         for ScanRow { name, digest: image, platform, result, error, held, .. } in &rows {
-            let on = platform.as_ref().map(|platform| format!(" for {platform}")).unwrap_or_default();
+            let for_platform =
+                platform.as_ref().map(|platform| format!(" for {platform}")).unwrap_or_default();
             let reason = match (result, error) {
                 (Some(result), _) if policy.require_passed && result.outcome != ScanState::Passed => {
-                    Some(format!("it failed the scan `{name}`{on}"))
+                    Some(format!("it failed the scan `{name}`{for_platform}"))
                 }
                 (Some(result), _) => self
                     .refused_vulnerabilities(rule_id, policy, repository, result)
                     .await?
-                    .map(|text| format!("{text}{on}")),
+                    .map(|text| format!("{text}{for_platform}")),
                 // A platform of an index is checked when it is pulled itself. A mirror learns of the platform only
                 // then.
                 (None, _) if policy.serve_unscanned || image != digest => None,
@@ -97,9 +101,10 @@ impl TrustPolicy {
                 return Ok(reason);
             }
         }
-        let own = || rows.iter().filter(|row| row.digest == *digest);
+        let own_rows = || rows.iter().filter(|row| row.digest == *digest);
         let lacks_list = |row: &ScanRow| row.result.as_ref().is_some_and(|result| result.table.is_none());
-        let is_unknown = policy.refuse_severity.is_some() && own().next().is_some() && own().all(lacks_list);
+        let is_unknown =
+            policy.refuse_severity.is_some() && own_rows().next().is_some() && own_rows().all(lacks_list);
         Ok(is_unknown.then(|| {
             "no scan lists its vulnerabilities; one must print the JSON of Trivy or Grype".to_owned()
         }))
@@ -113,17 +118,26 @@ impl TrustPolicy {
         result: &ScanResult,
     ) -> Result<Option<Arc<str>>, Error> {
         let worst = result.vulnerabilities.iter().flat_map(|counts| counts.keys()).max();
-        let lowest = policy.refuse_severity.filter(|lowest| worst >= Some(lowest));
-        let Some((lowest, table)) = lowest.zip(result.table.clone()) else { return Ok(None) };
+        let Some(lowest) = policy.refuse_severity else { return Ok(None) };
+        let has_severe = worst.is_some_and(|worst| *worst >= lowest);
+        if !has_severe {
+            return Ok(None);
+        }
+        let Some(table) = result.table.clone() else { return Ok(None) };
         let key = (repository.clone(), table, rule_id);
         let clock = &self.local.runtime.clock;
-        if let Some((reason, _)) = self.caches.tables.get(&key).filter(|known| clock.monotonic() < known.1) {
+        if let Some((reason, holds_until)) = self.caches.tables.get(&key)
+            && clock.monotonic() < holds_until
+        {
             return Ok(reason);
         }
         let mut refused = self.scans.vulnerabilities(repository, result).await?;
         refused.retain(|vulnerability| policy.refuses(vulnerability, clock.unix_ms()));
-        let mut named: Vec<_> =
-            refused.iter().take(NAMED_MAX).map(|one| format!("{} in {}", one.id, one.package)).collect();
+        let mut named: Vec<_> = refused
+            .iter()
+            .take(NAMED_MAX)
+            .map(|found| format!("{} in {}", found.id, found.package))
+            .collect();
         if refused.len() > NAMED_MAX {
             named.push(format!("and {} more", refused.len() - NAMED_MAX));
         }

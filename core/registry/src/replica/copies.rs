@@ -67,14 +67,14 @@ impl Replicas {
         Ok(None)
     }
 
-    /// The manifests of a repository whose whole image was not pushed, tagged or pulled here for the time `idle`.
+    /// The manifests of a repository whose whole image was not pushed, tagged or pulled here for the time `idle_for`.
     pub fn idle_manifests(
         &self,
         repository: &RepositoryName,
-        idle: Duration,
+        idle_for: Duration,
     ) -> Result<BTreeSet<Digest>, Error> {
         let view = self.local.view()?;
-        let before_ms = self.local.runtime.clock.unix_ms().saturating_sub(millis(idle));
+        let before_ms = self.local.runtime.clock.unix_ms().saturating_sub(millis(idle_for));
         let mut idle = BTreeSet::new();
         let mut used = Vec::new();
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
@@ -85,10 +85,15 @@ impl Replicas {
                 used.push(digest);
             }
         }
+        // A manifest that is related to a used one counts as used too.
         while !idle.is_empty()
             && let Some(digest) = used.pop()
         {
-            used.extend(related(&view, repository, &digest)?.into_iter().filter(|part| idle.remove(part)));
+            for part in related(&view, repository, &digest)? {
+                if idle.remove(&part) {
+                    used.push(part);
+                }
+            }
         }
         Ok(idle)
     }
