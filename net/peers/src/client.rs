@@ -25,12 +25,13 @@ pub const PERMIT_PATH: &str = "permit";
 /// The maximum number of idle connections to a member: as many as a pull uses at the same time.
 const IDLE_MAX: usize = 8;
 
-/// Only the `KEPT_MAX` most recently used idle connections, over all members, stay open for longer than `PAUSE`.
+/// Only the `KEPT_MAX` most recently used idle connections, over all members, stay open for longer than
+/// `SHORT_IDLE_TIMEOUT`.
 const KEPT_MAX: usize = 8;
-const PAUSE: Duration = Duration::from_secs(5);
+const SHORT_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The idle timeout of those most recently used connections.
-const UNUSED_MAX: Duration = Duration::from_secs(30);
+const LONG_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of an answer that is read at once: a page of changes, or the largest manifest.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
@@ -157,22 +158,22 @@ impl MemberClient {
 
     /// Like [`MemberClient::ask`], over a given connection, which is not reused.
     pub async fn ask_over(&self, stream: PeerStream, request: Outgoing, limit: Duration) -> Answer {
-        let whole = async {
+        let exchange = async {
             let request = self.outgoing(request).await?;
             let mut sender = dockless_http::handshake(&self.runtime, stream).await?;
             read(sender.send_request(request).await?).await
         };
-        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
+        timeout(&*self.runtime.clock, limit, exchange).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
     /// Like [`MemberClient::ask`], over the libp2p connection. This saves a new connection for rare, small requests.
     pub async fn ask_over_libp2p(&self, node: &NodeId, request: Outgoing, limit: Duration) -> Answer {
-        let whole = async {
+        let exchange = async {
             let stream = self.discovery.open_stream(node).await;
             let stream = stream.map_err(PeerError::Connect)?;
             self.ask_over(stream, request, limit).await
         };
-        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
+        timeout(&*self.runtime.clock, limit, exchange).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
     /// Closes the connections that have been idle for too long.
@@ -184,8 +185,11 @@ impl MemberClient {
         // Connections that were last used at or before this time are not among the `KEPT_MAX` most recent.
         let displaced = uses.iter().rev().nth(KEPT_MAX).copied();
         idle.retain(|_, senders| {
-            senders
-                .retain(|(used, _)| now < *used + if Some(*used) <= displaced { PAUSE } else { UNUSED_MAX });
+            senders.retain(|(used, _)| {
+                let is_displaced = Some(*used) <= displaced;
+                let idle_timeout = if is_displaced { SHORT_IDLE_TIMEOUT } else { LONG_IDLE_TIMEOUT };
+                now < *used + idle_timeout
+            });
             !senders.is_empty()
         });
     }
@@ -222,17 +226,17 @@ impl MemberClient {
 
     /// Like [`MemberClient::get`], for any request.
     pub async fn ask(&self, node: &NodeId, request: Outgoing, limit: Duration) -> Answer {
-        let whole = async {
+        let exchange = async {
             let response = self.send_on_any(node, request).await?;
             read(response).await
         };
-        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
+        timeout(&*self.runtime.clock, limit, exchange).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
     /// Like [`MemberClient::ask`], for work that the member does for this node. The status 503 only says that the work
     /// failed, so the error carries the member's message instead.
     pub async fn delegate(&self, node: &NodeId, request: Outgoing, limit: Duration) -> Answer {
-        let whole = async {
+        let exchange = async {
             let response = self.send_on_any(node, request).await?;
             if response.status() != StatusCode::SERVICE_UNAVAILABLE {
                 return read(response).await;
@@ -241,7 +245,7 @@ impl MemberClient {
             let message = body.ok().and_then(|body| error_message(&body.to_bytes()));
             Err(message.map_or(PeerError::Status(StatusCode::SERVICE_UNAVAILABLE), PeerError::Reported))
         };
-        timeout(&*self.runtime.clock, limit, whole).await.unwrap_or(Err(PeerError::Timeout(limit)))
+        timeout(&*self.runtime.clock, limit, exchange).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
     /// Requests JSON.
@@ -292,6 +296,10 @@ pub fn request(method: Method, path: &str, body: Bytes) -> Outgoing {
 /// The target of a request as another guest may see it; `None` if guests do not send such a request.
 pub(crate) fn target_for_guest(target: &Uri) -> Option<Uri> {
     let path = target.path().strip_prefix("/peer/v1/")?;
-    (path == PERMIT_PATH || path == "probe" || path.starts_with("blobs/"))
-        .then(|| target.path().parse().ok())?
+    let is_allowed = path == PERMIT_PATH || path == "probe" || path.starts_with("blobs/");
+    if !is_allowed {
+        return None;
+    }
+    // Drop the query, which may name a repository.
+    target.path().parse().ok()
 }

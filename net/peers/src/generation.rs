@@ -40,10 +40,12 @@ pub enum Relation {
 impl Relation {
     /// `is_about_own` says whether the other member had the secret `own`.
     pub fn of(other: &Secret, own: &Secret, is_about_own: bool) -> Self {
-        match is_about_own {
-            _ if other == own => Self::Same,
-            true => Self::Successor,
-            false => Self::Concurrent { is_greater: other.0 > own.0 },
+        if other == own {
+            Self::Same
+        } else if is_about_own {
+            Self::Successor
+        } else {
+            Self::Concurrent { is_greater: other.0 > own.0 }
         }
     }
 }
@@ -71,33 +73,37 @@ impl Generation {
         self.excluded.iter().filter(|(id, _)| !other.excluded.contains_key(*id))
     }
 
-    /// Returns the generation `told` without the exclusions that come from a machine that was itself excluded earlier.
+    /// Returns the generation `received` without the exclusions that come from a machine that was itself excluded
+    /// earlier.
     ///
     /// Otherwise that machine could exclude others in turn, through a member that has reached nobody else. The machine
     /// can lie about the time, so a node that witnessed its exclusion ignores the time.
-    pub fn vetted(&self, mut told: Self, teller: &NodeId) -> Self {
-        for (id, at_ms) in Vec::from_iter(told.beyond(self).map(|(id, at_ms)| (id.clone(), *at_ms))) {
-            let mut sources = told.sources.remove(&id).unwrap_or_default();
+    pub fn vetted(&self, mut received: Self, sender: &NodeId) -> Self {
+        let new_exclusions = Vec::from_iter(received.beyond(self).map(|(id, at_ms)| (id.clone(), *at_ms)));
+        for (id, at_ms) in new_exclusions {
+            let mut sources = received.sources.remove(&id).unwrap_or_default();
             let was_excluded = |source: &String| {
                 self.witnessed.contains(source)
                     || self.excluded.get(source).is_some_and(|since_ms| *since_ms < at_ms)
             };
             if sources.iter().any(was_excluded) {
-                told.excluded.remove(&id);
+                received.excluded.remove(&id);
             } else {
-                sources.insert(teller.to_string());
-                told.sources.insert(id, sources);
+                sources.insert(sender.to_string());
+                received.sources.insert(id, sources);
             }
         }
-        told
+        received
     }
 
     fn merge(&self, other: &Self) -> Self {
         let mut excluded = self.excluded.clone();
         let mut sources = self.sources.clone();
-        sources.extend(
-            other.beyond(self).filter_map(|(id, _)| Some((id.clone(), other.sources.get(id)?.clone()))),
-        );
+        for (id, _) in other.beyond(self) {
+            if let Some(their_sources) = other.sources.get(id) {
+                sources.insert(id.clone(), their_sources.clone());
+            }
+        }
         for (id, at_ms) in &other.excluded {
             excluded
                 .entry(id.clone())
@@ -113,10 +119,11 @@ impl Generation {
         }
     }
 
-    /// The generation of the secret that replaces this one. `told` is what its sender has said about the new secret.
-    pub fn successor(&self, told: &Self) -> Self {
-        let number = told.number.max(self.number.saturating_add(1));
-        Self { number, issued_ms: told.issued_ms, ..self.merge(told) }
+    /// The generation of the secret that replaces this one. `received` is what its sender has said about the new
+    /// secret.
+    pub fn successor(&self, received: &Self) -> Self {
+        let number = received.number.max(self.number.saturating_add(1));
+        Self { number, issued_ms: received.issued_ms, ..self.merge(received) }
     }
 
     /// Decides what to do about another member's secret; `None` if nothing, or if the other member must follow this
@@ -124,6 +131,7 @@ impl Generation {
     ///
     /// `was_replaced` says that this node had the other secret before. A replaced secret is never used again.
     pub fn step(&self, other: &Self, relation: Relation, was_replaced: bool) -> Option<Step> {
+        // The other secret is stricter if it excludes a member that this one does not, and laxer in the reverse case.
         let is_stricter = other.beyond(self).next().is_some();
         let is_laxer = self.beyond(other).next().is_some();
         let merged = self.merge(other);
@@ -134,7 +142,9 @@ impl Generation {
             Relation::Successor => Some(Step::Follow(self.successor(other))),
             Relation::Concurrent { .. } if is_stricter && (is_laxer || was_replaced) => Some(renew),
             Relation::Concurrent { is_greater } => {
-                let is_later = !is_laxer && (other.number, is_greater) > (self.number, false);
+                let wins_by_number =
+                    other.number > self.number || (other.number == self.number && is_greater);
+                let is_later = !is_laxer && wins_by_number;
                 let follows = (is_stricter || is_later) && !was_replaced;
                 follows.then_some(Step::Follow(Self { issued_ms: other.issued_ms, ..merged }))
             }

@@ -29,7 +29,9 @@ pub fn must_exist(registry: &Registry, repository: &RepositoryName, digest: &Dig
 pub fn is_layer(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
     let Some(parent) = view.referenced_by(repository, digest)? else { return Ok(false) };
     let references = view.facts(repository, &parent)?.unwrap_or_default().references;
-    Ok(references.iter().any(|one| one.digest == *digest && one.kind == ReferenceKind::Blob && !one.foreign))
+    Ok(references
+        .iter()
+        .any(|part| part.digest == *digest && part.kind == ReferenceKind::Blob && !part.foreign))
 }
 
 /// A manifest that refers to a blob, and the size that it states.
@@ -71,8 +73,8 @@ pub fn blobs_of(
     digest: &Digest,
 ) -> Result<BTreeSet<Digest>, LedgerError> {
     let references = view.facts(repository, digest)?.unwrap_or_default().references;
-    let blobs = references.into_iter().filter(|one| one.kind == ReferenceKind::Blob && !one.foreign);
-    Ok(blobs.map(|one| one.digest).collect())
+    let blobs = references.into_iter().filter(|part| part.kind == ReferenceKind::Blob && !part.foreign);
+    Ok(blobs.map(|part| part.digest).collect())
 }
 
 /// The blobs of [`blobs_of`] that are in `parts`; all of them for `None`.
@@ -102,7 +104,11 @@ pub fn latest_changes(
     let mut changes = Vec::new();
     for name in names {
         let is_tag = matches!(name, Reference::Tag(_));
-        changes.extend(view.change(repository, &name)?.filter(|change| is_tag || change.target.is_none()));
+        if let Some(change) = view.change(repository, &name)?
+            && (is_tag || change.target.is_none())
+        {
+            changes.push(change);
+        }
     }
     Ok(changes)
 }

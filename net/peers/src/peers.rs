@@ -125,14 +125,15 @@ impl Peers {
 
     /// Orders members by zone, then by connection and round trip.
     pub fn sort_by_nearness(&self, members: &mut [Member]) {
-        members
-            .sort_by_key(|one| (!self.is_near(one), !one.connected, one.round_trip.unwrap_or(Duration::MAX)));
+        members.sort_by_key(|member| {
+            (!self.is_near(member), !member.connected, member.round_trip.unwrap_or(Duration::MAX))
+        });
     }
 
     /// Whether a member is in the zone of this node. All are, if this node has none.
     pub fn is_near(&self, member: &Member) -> bool {
-        let own = &self.sharing.settings.zone;
-        own.is_empty() || member.zone == *own
+        let own_zone = &self.sharing.settings.zone;
+        own_zone.is_empty() || member.zone == *own_zone
     }
 
     /// The number of storage members that this node reaches.

@@ -6,19 +6,39 @@ use dockless_meta::NodeId;
 use dockless_overlay::Position;
 use dockless_transport::Member;
 
-/// The storage members as they were when a task last looked: position, session, reachability and protocol.
+/// The storage members as they were when a task last looked.
 #[derive(Default)]
-pub struct Sessions(BTreeMap<NodeId, (Position, u64, bool, u32)>);
+pub struct Sessions(BTreeMap<NodeId, MemberState>);
+
+/// The facts about a member whose change is reported.
+#[derive(PartialEq, Eq)]
+struct MemberState {
+    position: Position,
+    session_ms: u64,
+    is_reachable: bool,
+    protocol: u32,
+}
+
+impl MemberState {
+    fn of(member: &Member) -> Self {
+        Self {
+            position: member.position,
+            session_ms: member.session_ms,
+            is_reachable: member.is_reachable(),
+            protocol: member.protocol,
+        }
+    }
+}
 
 impl Sessions {
     /// The storage members that have come, gone or changed since the last call.
     pub fn changed<'a>(&mut self, members: impl Iterator<Item = &'a Member>) -> Vec<(NodeId, Position)> {
-        let state =
-            |one: &Member| (one.node, (one.position, one.session_ms, one.is_reachable(), one.protocol));
-        let before = std::mem::replace(&mut self.0, members.filter(|one| !one.is_cache).map(state).collect());
+        let storage_members = members.filter(|member| !member.is_cache);
+        let current = storage_members.map(|member| (member.node, MemberState::of(member))).collect();
+        let before = std::mem::replace(&mut self.0, current);
         let new = self.0.iter().filter(|(node, state)| before.get(node) != Some(state));
         let gone = before.iter().filter(|(node, _)| !self.0.contains_key(node));
-        new.chain(gone).map(|(node, (position, ..))| (*node, *position)).collect()
+        new.chain(gone).map(|(node, state)| (*node, state.position)).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

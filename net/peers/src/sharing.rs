@@ -38,11 +38,17 @@ impl Sharing {
         if !self.is_offered(repository) {
             return false;
         }
-        (self.access.may_pull(&Principal::Anonymous, name) && !self.registry.is_private_upstream(repository))
-            || member.filter(|member| member.accounts).is_some_and(|member| {
-                self.settings.private == Private::Members
-                    || (member.shares_accounts && self.is_for_same_accounts(repository))
-            })
+        let is_public = self.access.may_pull(&Principal::Anonymous, name)
+            && !self.registry.is_private_upstream(repository);
+        if is_public {
+            return true;
+        }
+        let Some(member) = member else { return false };
+        if !member.accounts {
+            return false;
+        }
+        self.settings.private == Private::Members
+            || (member.shares_accounts && self.is_for_same_accounts(repository))
     }
 
     /// Whether a repository is private, and exchanged with the members that have the same accounts.
@@ -95,7 +101,10 @@ impl Sharing {
     /// Whether this node's access control is at least as strict as a member's, so that the member trusts every node
     /// that this one trusts.
     pub fn is_as_strict_as(&self, member: &Member) -> bool {
-        !member.accounts || self.has_accounts() && (self.shares_accounts || !member.shares_accounts)
+        if !member.accounts {
+            return true;
+        }
+        self.has_accounts() && (self.shares_accounts || !member.shares_accounts)
     }
 
     /// The shared repositories of which this node has a manifest.

@@ -184,7 +184,9 @@ impl State {
     /// Stops exchanging replaced secrets for the current one, which may be that of another swarm.
     pub async fn expire_former(&self) -> io::Result<()> {
         let mut replaced = self.replaced().await?;
-        replaced.iter_mut().for_each(|former| former.until_ms = 0);
+        for former in &mut replaced {
+            former.until_ms = 0;
+        }
         self.save("replaced", &replaced).await
     }
 
@@ -227,12 +229,12 @@ impl State {
 
     /// Whether this node is a cache and has never been a storage member of its swarm, so that it has no replicas.
     pub async fn is_pure_cache(&self, is_cache: bool) -> io::Result<bool> {
-        let was: bool = self.load("pure_cache").await;
-        let is = is_cache && (was || self.read("members").await?.is_none());
-        if is != was {
-            self.save("pure_cache", &is).await?;
+        let was_pure: bool = self.load("pure_cache").await;
+        let is_pure = is_cache && (was_pure || self.read("members").await?.is_none());
+        if is_pure != was_pure {
+            self.save("pure_cache", &is_pure).await?;
         }
-        Ok(is)
+        Ok(is_pure)
     }
 
     /// The members of the last run. An unreadable file is ignored, so that the node can start.
@@ -297,11 +299,16 @@ pub fn parse_members(bytes: &[u8]) -> Vec<Member> {
     let remembered = lines.filter_map(|line| serde_json::from_slice::<Remembered>(line).ok());
     let member = |line: Remembered| {
         let mut member = Member::new(line.node.parse().ok()?);
-        (member.name, member.accounts) = (line.name, line.accounts);
-        (member.addresses, member.seen_ms) = (line.addresses, line.seen_ms);
-        (member.met_ms, member.session_ms) = (line.met_ms, line.session_ms);
-        (member.idle, member.is_cache) = (line.idle, line.is_cache);
-        (member.uses_relay, member.zone) = (line.uses_relay, line.zone);
+        member.name = line.name;
+        member.accounts = line.accounts;
+        member.addresses = line.addresses;
+        member.seen_ms = line.seen_ms;
+        member.met_ms = line.met_ms;
+        member.session_ms = line.session_ms;
+        member.idle = line.idle;
+        member.is_cache = line.is_cache;
+        member.uses_relay = line.uses_relay;
+        member.zone = line.zone;
         member.shares_accounts = line.shares_accounts;
         Some(member)
     };

@@ -103,6 +103,7 @@ impl Locator {
 
     /// What this node has of a repository.
     pub fn claim(&self, repository: &RepositoryName) -> Option<Claim> {
+        // Claims are ordered by strength, so `max` below picks the stronger one.
         let of_engine = self.is_in_own_engine(repository).then_some(Claim::Engine);
         let has_images = self.has_images(repository);
         if self.peers.registry.is_mirrored(repository) {
@@ -119,8 +120,9 @@ impl Locator {
             return Some(Claim::Part);
         }
         // Without replication, claim a replica: any holder may have taken over from a member that has left.
-        let is_alone = self.peers.sharing.settings.copies == 1 && !self.peers.is_cache();
-        of_engine.max(has_images.then_some(if is_alone { Claim::Replica } else { Claim::Copy }))
+        let is_unreplicated = self.peers.sharing.settings.copies == 1 && !self.peers.is_cache();
+        let of_images = if is_unreplicated { Claim::Replica } else { Claim::Copy };
+        of_engine.max(has_images.then_some(of_images))
     }
 
     /// Whether a client has changed a repository on this node.
@@ -146,8 +148,10 @@ impl Locator {
     /// See [`dockless_registry::Names::may_prune`].
     pub fn may_prune(&self, repository: &RepositoryName, pusher: Option<NodeId>) -> bool {
         let is_unreplicated = self.peers.sharing.settings.copies == 1 && !self.peers.is_cache();
+        if self.replicas.role_in(repository).is_holder {
+            return true;
+        }
         match pusher {
-            _ if self.replicas.role_in(repository).is_holder => true,
             Some(node) if self.own_ids().contains(&node) => true,
             // The pusher is not a known member, so this node may have taken over from it.
             Some(node) => is_unreplicated && self.peers.discovery.member(&node).is_none(),
@@ -167,30 +171,34 @@ impl Locator {
 
     /// Whether a tag or manifest of a repository was last changed on this node.
     pub fn has_own_changes(&self, repository: &RepositoryName) -> Result<bool, Error> {
-        let own = self.own_ids();
-        let is_own = |change: &NameChange| own.contains(&change.stamp.node);
+        let own_ids = self.own_ids();
+        let is_own = |change: &NameChange| own_ids.contains(&change.stamp.node);
         let view = self.peers.registry.stored().view()?;
-        // Cursors: `Some(None)` is the start of a list, and `None` means that the list has ended.
-        let mut name = Some(None);
-        let mut digest = Some(None);
+        // Read the changes and the manifests side by side, one page of each in turn.
+        let mut last_name = None;
+        let mut last_digest = None;
+        let mut has_more_names = true;
+        let mut has_more_manifests = true;
         for _ in 0..SEARCHED_MAX / PAGE {
-            if let Some(after) = name.take() {
-                let (changes, next) = view.changes(repository, Option::as_ref(&after), PAGE)?;
+            if has_more_names {
+                let (changes, next) = view.changes(repository, last_name.as_ref(), PAGE)?;
                 if changes.iter().any(is_own) {
                     return Ok(true);
                 }
-                name = next.map(Some);
+                has_more_names = next.is_some();
+                last_name = next;
             }
-            if let Some(after) = digest.take() {
-                let digests = view.manifests(repository, Option::as_ref(&after), PAGE)?;
-                digest = digests.last().cloned().map(Some);
+            if has_more_manifests {
+                let digests = view.manifests(repository, last_digest.as_ref(), PAGE)?;
+                has_more_manifests = !digests.is_empty();
+                last_digest = digests.last().cloned();
                 for digest in digests {
                     if view.change(repository, &Reference::Digest(digest))?.as_ref().is_some_and(is_own) {
                         return Ok(true);
                     }
                 }
             }
-            if name.is_none() && digest.is_none() {
+            if !has_more_names && !has_more_manifests {
                 return Ok(false);
             }
         }
@@ -205,19 +213,24 @@ impl Locator {
         found: &Findings,
         at: Duration,
     ) {
-        let has_enough =
+        let has_enough_caches =
             found.holders.values().filter(|claim| **claim == Claim::Copy).count() >= CACHES_ENOUGH;
         let mut registered = self.claims.registered.lock();
         match claim {
             Some(claim) => {
-                let horizon =
-                    if has_enough && claim == Claim::Copy { 0 } else { found.horizon.unwrap_or(u64::MAX) };
+                let horizon = if has_enough_caches && claim == Claim::Copy {
+                    0
+                } else {
+                    found.horizon.unwrap_or(u64::MAX)
+                };
                 registered.insert(
                     repository.clone(),
                     Registration { claim, at, key: position(repository), horizon },
                 );
             }
-            None => drop(registered.remove(repository)),
+            None => {
+                registered.remove(repository);
+            }
         }
     }
 
@@ -230,36 +243,38 @@ impl Locator {
         loop {
             let now = clock.monotonic();
             let begun_ms = clock.unix_ms();
-            let moved = sessions
+            let changed_members = sessions
                 .changed(self.peers.discovery.members().iter().filter(|member| member.is_reachable()));
             let mut changed = std::mem::take(&mut *self.claims.changed.lock());
             if listed_at.is_none_or(|at| at + LIST_EVERY <= now) {
                 listed_at = Some(now);
                 let before = self.claims.of_engines.lock().clone();
                 let of_engines = self.peers.engine_repositories(before).await;
-                changed.extend(
-                    self.peers
-                        .sharing
-                        .shared_here()
-                        .unwrap_or_default()
-                        .into_iter()
-                        .chain(of_engines.clone()),
-                );
+                changed.extend(self.peers.sharing.shared_here().unwrap_or_default());
+                changed.extend(of_engines.clone());
                 changed.extend(self.claims.registered.lock().keys().cloned());
                 *self.claims.of_engines.lock() = of_engines;
             }
+
+            // A claim is due if a member of its directory has changed, or if the claim is new, changed or old.
             let mut due = BTreeSet::new();
-            if !moved.is_empty() {
+            if !changed_members.is_empty() {
                 for (repository, known) in self.claims.registered.lock().iter() {
-                    if moved.iter().any(|(_, position)| known.key.distance(*position) <= known.horizon) {
+                    if changed_members
+                        .iter()
+                        .any(|(_, position)| known.key.distance(*position) <= known.horizon)
+                    {
                         due.insert(repository.clone());
                     }
                 }
             }
             for repository in changed {
-                due.extend(self.needs_registration(&repository, now).then_some(repository));
+                if self.needs_registration(&repository, now) {
+                    due.insert(repository);
+                }
                 tokio::task::consume_budget().await;
             }
+
             let locator = &*self;
             let register = |repository: RepositoryName| async move {
                 locator.look_up(LookupRequest::new(&repository, Some(&[]), Purpose::Register)).await;
@@ -275,7 +290,8 @@ impl Locator {
     fn needs_registration(&self, repository: &RepositoryName, now: Duration) -> bool {
         // Test with a member that has the widest access: if it may not read the repository, no member may.
         let mut privileged = Member::new(self.peers.discovery.id());
-        (privileged.accounts, privileged.shares_accounts) = (true, true);
+        privileged.accounts = true;
+        privileged.shares_accounts = true;
         if !self.peers.sharing.may_read(Some(&privileged), repository) {
             self.claims.registered.lock().remove(repository);
             return false;

@@ -44,9 +44,13 @@ pub(super) fn checksum(key: Position, members: &[(NodeId, Position)]) -> u64 {
 impl Locator {
     /// The members that keep directories, including this node if it does.
     pub(super) fn directory_members(&self) -> Vec<(NodeId, Position)> {
-        let mut members =
-            self.peers.discovery.select(|one| keeps_directory(one).then_some((one.node, one.position)));
-        members.extend((!self.peers.is_cache()).then_some((self.peers.discovery.id(), self.peers.position)));
+        let mut members = self
+            .peers
+            .discovery
+            .select(|member| keeps_directory(member).then_some((member.node, member.position)));
+        if !self.peers.is_cache() {
+            members.push((self.peers.discovery.id(), self.peers.position));
+        }
         members
     }
 
@@ -56,18 +60,20 @@ impl Locator {
         let key = position(repository);
         let now = self.peers.runtime.clock.monotonic();
         let mut listing = self.directory.lock().on_query(key, repository, node, query, now);
-        let own = self.peers.discovery.id();
+        let own_id = self.peers.discovery.id();
         let mut away = Vec::new();
-        let mut is_there = |node: &NodeId, is_holder: bool| match self.peers.discovery.member(node) {
+        let mut is_present = |node: &NodeId, is_holder: bool| match self.peers.discovery.member(node) {
             Some(member) => {
-                away.extend((is_holder && !member.is_reachable()).then_some(*node));
+                if is_holder && !member.is_reachable() {
+                    away.push(*node);
+                }
                 member.is_reachable()
             }
-            None => *node != own && !self.peers.departures.has_left(node),
+            None => *node != own_id && !self.peers.departures.has_left(node),
         };
-        listing.holders.retain(|(node, claim)| is_there(node, *claim >= Claim::Replica));
-        listing.writers.retain(|node| is_there(node, false));
-        listing.readers.retain(|node| is_there(node, false));
+        listing.holders.retain(|(node, claim)| is_present(node, *claim >= Claim::Replica));
+        listing.writers.retain(|node| is_present(node, false));
+        listing.readers.retain(|node| is_present(node, false));
         (listing, away)
     }
 
@@ -94,9 +100,9 @@ impl Locator {
         let now_ms = self.peers.runtime.clock.unix_ms();
         let announcement = self.directory.lock().announcement(key, repository, tag.as_str(), now_ms)?;
         let writer = self.peers.discovery.member(&announcement.node);
-        let is_there =
-            writer.map_or(!self.peers.departures.has_left(&announcement.node), |one| one.is_reachable());
-        is_there.then_some(announcement)
+        let is_present = writer
+            .map_or(!self.peers.departures.has_left(&announcement.node), |member| member.is_reachable());
+        is_present.then_some(announcement)
     }
 
     /// After a change, the time until which other members may still serve the old tags under a lease.
@@ -150,16 +156,15 @@ impl Locator {
         let members = self.directory_members();
         let count = match request.get("closest").and_then(|text| text.parse::<u64>().ok()) {
             _ if request.get("window").is_some() => WINDOW,
-            Some(theirs) if checksum(key, &members) == theirs => 0,
+            Some(asker_checksum) if checksum(key, &members) == asker_checksum => 0,
             _ => HINTS,
         };
         let mut nodes = closest(key, members.into_iter(), count);
         if asker.accounts {
             // An asker with accounts trusts only the directories of members with accounts, so add the closest of those.
-            let trusted = self
-                .peers
-                .discovery
-                .select(|one| (keeps_directory(one) && one.accounts).then_some((one.node, one.position)));
+            let trusted = self.peers.discovery.select(|member| {
+                (keeps_directory(member) && member.accounts).then_some((member.node, member.position))
+            });
             nodes.extend(closest(key, trusted.into_iter(), DIRECTORY_MEMBERS + 1));
             nodes.sort_unstable();
             nodes.dedup();
@@ -170,10 +175,9 @@ impl Locator {
 
     /// This node and the closest members that keep directories.
     pub(super) fn neighbours(&self) -> Vec<Neighbour> {
-        let mut neighbours = self
-            .peers
-            .discovery
-            .select(|one| keeps_directory(one).then_some((one.node, one.position, one.session_ms)));
+        let mut neighbours = self.peers.discovery.select(|member| {
+            keeps_directory(member).then_some((member.node, member.position, member.session_ms))
+        });
         neighbours.push((self.peers.discovery.id(), self.peers.position, 0));
         neighbours.sort_unstable_by_key(|(_, position, _)| self.peers.position.distance(*position));
         neighbours.truncate(NEIGHBOURS + 1);

@@ -111,7 +111,7 @@ impl Search<'_> {
         F: Future<Output = Answers<T>>,
     {
         let peers = &*self.locator.peers;
-        let is_hurried = peers.registry.has_working_upstream(self.repository);
+        let has_working_upstream = peers.registry.has_working_upstream(self.repository);
         let mut all = Answers::none();
         let mut asking = FuturesUnordered::new();
         let mut has_more = true;
@@ -129,7 +129,8 @@ impl Search<'_> {
                 members = Box::pin(next), if has_more => {
                     has_more = members.is_some();
                     let Some(members) = members else { continue };
-                    let is_doubtful = is_hurried || members.iter().any(|one| peers.is_unresponsive(&one.node));
+                    let is_doubtful = has_working_upstream
+                        || members.iter().any(|member| peers.is_unresponsive(&member.node));
                     let alone_for = if is_doubtful { DOUBTFUL_ALONE_FOR } else { STAGE_ALONE_FOR };
                     widens_at = peers.runtime.clock.monotonic() + alone_for;
                     asking.push(ask(members));
@@ -148,11 +149,15 @@ impl Search<'_> {
         let Self { locator, repository, is_expected, .. } = *self;
         // For unexpected content, skip members that have only pulled: they have nothing that the replica holders do not
         // know.
-        let least = (!is_expected).then_some(Claim::Engine);
+        let weakest_claim = (!is_expected).then_some(Claim::Engine);
         loop {
             let (mut members, next) = match self.next {
-                SearchStage::Known => (locator.known_holders(repository, least).await, SearchStage::Listed),
-                SearchStage::Listed => (locator.listed_holders(repository, least).await, SearchStage::Near),
+                SearchStage::Known => {
+                    (locator.known_holders(repository, weakest_claim).await, SearchStage::Listed)
+                }
+                SearchStage::Listed => {
+                    (locator.listed_holders(repository, weakest_claim).await, SearchStage::Near)
+                }
                 SearchStage::Near if is_expected => (locator.near_members(), SearchStage::Done),
                 SearchStage::Near | SearchStage::Done => return None,
             };
@@ -278,30 +283,31 @@ impl Locator {
         (self.peers.runtime.clock.monotonic() < at + age).then_some(found)
     }
 
-    async fn known_holders(&self, repository: &RepositoryName, least: Option<Claim>) -> Vec<Member> {
+    async fn known_holders(&self, repository: &RepositoryName, weakest_claim: Option<Claim>) -> Vec<Member> {
         let senders = self.replicas.senders(repository);
         match self.located_within(repository, KNOWN_FOR) {
             // The replica holders of a hot repository are spared as long as its other readers can serve.
-            Some(found) if found.lease.is_some() && least.is_none() => {
+            Some(found) if found.lease.is_some() && weakest_claim.is_none() => {
                 self.members_of(found.readers.iter().chain(&found.answered).copied().collect())
             }
-            Some(found) => self.holders_in(repository, &found, least).await,
+            Some(found) => self.holders_in(repository, &found, weakest_claim).await,
             None => self.members_of(senders.into_iter().collect()),
         }
     }
 
     async fn locate(&self, repository: &RepositoryName) -> Arc<Findings> {
-        match self.located_within(repository, ANSWERS_REUSED_FOR).filter(|found| found.lease.is_none()) {
-            Some(found) => found,
-            None => {
-                Arc::new(self.look_up(LookupRequest::new(repository, Some(&[]), Purpose::Locate)).await.found)
-            }
+        if let Some(found) = self.located_within(repository, ANSWERS_REUSED_FOR)
+            && found.lease.is_none()
+        {
+            return found;
         }
+        let request = LookupRequest::new(repository, Some(&[]), Purpose::Locate);
+        Arc::new(self.look_up(request).await.found)
     }
 
-    async fn listed_holders(&self, repository: &RepositoryName, least: Option<Claim>) -> Vec<Member> {
+    async fn listed_holders(&self, repository: &RepositoryName, weakest_claim: Option<Claim>) -> Vec<Member> {
         let found = self.locate(repository).await;
-        let mut members = self.holders_in(repository, &found, least).await;
+        let mut members = self.holders_in(repository, &found, weakest_claim).await;
         if self.unregistered(|_| false).len() > ASKED_MAX {
             let mut providers = provider_records::find(&self.peers, repository).await;
             providers.retain(|node| members.iter().all(|member| member.node != *node));
@@ -310,19 +316,20 @@ impl Locator {
         members
     }
 
-    /// The holders whose claim is at least `least`, and the members whose content the directory cannot know. With
-    /// `None`, all holders and some readers are included.
+    /// The holders whose claim is at least `weakest_claim`, and the members whose content the directory cannot know.
+    /// With `None`, all holders and some readers are included.
     async fn holders_in(
         &self,
         repository: &RepositoryName,
         found: &Findings,
-        least: Option<Claim>,
+        weakest_claim: Option<Claim>,
     ) -> Vec<Member> {
         let has_replica_holder = found.holders.values().any(|claim| *claim >= Claim::Replica);
-        let claimed = found.holders.iter().filter(|(_, claim)| !has_replica_holder || Some(**claim) >= least);
+        let claimed =
+            found.holders.iter().filter(|(_, claim)| !has_replica_holder || Some(**claim) >= weakest_claim);
         let claimed: BTreeSet<NodeId> = claimed.map(|(node, _)| *node).collect();
         let mut nodes = claimed.clone();
-        if least.is_none() {
+        if weakest_claim.is_none() {
             nodes.extend(found.readers.iter().take(ASKED_MAX / 2));
         }
         nodes.extend(found.writers.iter().copied().chain(self.writers(repository)));
@@ -333,7 +340,10 @@ impl Locator {
         let silent = self.peers.statuses.silent();
         let has_other = claimed.iter().any(|node| !silent.contains(node))
             || self.claim(repository) >= Some(Claim::Replica);
-        nodes.retain(|node| !silent.contains(node) || !has_other && claimed.contains(node));
+        nodes.retain(|node| {
+            let is_last_resort = !has_other && claimed.contains(node);
+            !silent.contains(node) || is_last_resort
+        });
         // Connect to members that offer engine images: their self-descriptions decide whether their tags are trusted.
         let engines =
             found.holders.iter().filter(|(node, claim)| **claim == Claim::Engine && nodes.contains(node));
@@ -348,19 +358,25 @@ impl Locator {
             self.peers
                 .discovery
                 .member(node)
-                .map_or(!self.peers.departures.has_left(node), |one| one.is_reachable())
+                .map_or(!self.peers.departures.has_left(node), |member| member.is_reachable())
         });
         let mut members: Vec<Member> = nodes.iter().map(|node| self.peers.member(node)).collect();
         self.peers.sort_by_nearness(&mut members);
         members
     }
 
-    /// The connected members that have not reported all their claims as registered, and those for which `also` is true.
-    /// Members of earlier releases never report that.
-    pub(super) fn unregistered(&self, also: impl Fn(NodeStatus) -> bool) -> Vec<(NodeId, Position)> {
+    /// The connected members that have not reported all their claims as registered, and those for which
+    /// `is_also_wanted` is true. Members of earlier releases never report that.
+    pub(super) fn unregistered(
+        &self,
+        is_also_wanted: impl Fn(NodeStatus) -> bool,
+    ) -> Vec<(NodeId, Position)> {
         self.peers.discovery.select(|member| {
-            let status = member.connected.then(|| self.peers.statuses.of(member))?;
-            (!status.is_registered || also(status)).then_some((member.node, member.position))
+            if !member.connected {
+                return None;
+            }
+            let status = self.peers.statuses.of(member);
+            (!status.is_registered || is_also_wanted(status)).then_some((member.node, member.position))
         })
     }
 }

@@ -112,38 +112,41 @@ impl Locator {
         let key = position(repository);
         let claim = if purpose == Purpose::Change { Some(Claim::Original) } else { self.claim(repository) };
         let known = self.directory_members();
-        let closest = checksum(key, &known);
+        let closest_checksum = checksum(key, &known);
         let (mut lookup, avoided) = self.begin_lookup(subject, claim, known).await;
-        let parameters = self.parameters(subject, (!lookup.needs_hints()).then_some(closest));
+        let parameters = self.parameters(subject, (!lookup.needs_hints()).then_some(closest_checksum));
         let is_unknown = purpose == Purpose::Read && !ledger::knows(&self.peers.registry, repository, names);
         // Without replication, each holder may have names that the others lack.
         let needs_all = names.is_none() && self.peers.sharing.settings.copies == 1;
+
+        // Send the requests that are due and handle their results, until the lookup waits for nothing more.
         let mut outcome = Outcome::default();
-        let mut window = Vec::new();
+        let mut closer_members = Vec::new();
         let mut events: FuturesUnordered<BoxFuture<'_, Event>> = FuturesUnordered::new();
         loop {
             for node in lookup.due() {
                 self.peers.lookups.requests.inc();
-                let usual =
+                let overdue_after =
                     if self.peers.member(&node).connected { ANSWER_USUALLY } else { CONNECTED_USUALLY };
                 events.push(Box::pin(self.ask_in_lookup(node, subject, claim, &parameters)));
                 events.push(Box::pin(async move {
-                    clock.sleep(usual).await;
+                    clock.sleep(overdue_after).await;
                     Event::Overdue(node)
                 }));
             }
-            if !lookup.waits(needs_all || is_unknown && outcome.changes.is_empty()) {
+            let is_still_unknown = is_unknown && outcome.changes.is_empty();
+            if !lookup.waits(needs_all || is_still_unknown) {
                 break;
             }
-            let left = (begun + LOOKUP_MAX).saturating_sub(clock.monotonic());
-            match timeout(clock, left, events.next()).await {
+            let remaining = (begun + LOOKUP_MAX).saturating_sub(clock.monotonic());
+            match timeout(clock, remaining, events.next()).await {
                 Ok(Some(Event::Answered(answer))) => {
                     let (member, mut answer) = *answer;
                     let writer =
                         answer.entry.as_ref().and_then(|entry| entry.announced_by.as_ref()?.parse().ok());
                     outcome.writer = writer.or(outcome.writer);
                     let reply = self.reply_of(&member, subject, &mut answer, &avoided);
-                    window.extend(reply.closer.iter().map(|(node, _)| *node));
+                    closer_members.extend(reply.closer.iter().map(|(node, _)| *node));
                     lookup.on_reply(member.node, reply);
                     if subject.reads_names() {
                         outcome.changes.extend(answer.changes);
@@ -171,14 +174,18 @@ impl Locator {
             }
         }
         drop(events);
+
+        // Record what the lookup has found.
         self.peers.lookups.ended.inc();
         outcome.found = lookup.finish();
         if !outcome.found.is_passed_on && !outcome.is_cut_short {
-            outcome.found.silent.iter().for_each(|node| self.peers.statuses.doubt(node));
+            for node in &outcome.found.silent {
+                self.peers.statuses.doubt(node);
+            }
             self.note_registration(repository, claim, &outcome.found, begun);
         }
         if self.needs_window(subject) {
-            self.connect_to_replica_holders(repository, &window).await;
+            self.connect_to_replica_holders(repository, &closer_members).await;
         }
         // Only readers are notified of the next writer, so only the results of reads are cached.
         if matches!(purpose, Purpose::Read | Purpose::Locate) {
@@ -187,7 +194,8 @@ impl Locator {
         outcome
     }
 
-    /// Whether the replica holders may be other members than those that a lookup meets anyway.
+    /// Whether the lookup must ask for the placement window: the members from which replica holders are chosen. That
+    /// is so if the holders may be other members than those that a lookup meets anyway.
     fn needs_window(&self, subject: LookupRequest<'_>) -> bool {
         let settings = &self.peers.sharing.settings;
         matches!(subject.purpose, Purpose::Change | Purpose::Register)
@@ -223,7 +231,7 @@ impl Locator {
         known: Vec<(NodeId, Position)>,
     ) -> (Lookup, BTreeSet<NodeId>) {
         let LookupRequest { repository, names, purpose, leasing, .. } = subject;
-        let own = self.peers.discovery.id();
+        let own_id = self.peers.discovery.id();
         let key = position(repository);
         let query = Query {
             claim,
@@ -232,7 +240,7 @@ impl Locator {
             is_notice: false,
             wants_lease: matches!(leasing, Leasing::Renews(_)),
         };
-        let (listing, away) = self.consult(repository, own, query);
+        let (listing, away) = self.consult(repository, own_id, query);
         let counts = purpose == Purpose::Register || self.peers.own_status(None).is_established;
         // The claim that a change registers is not true yet, so this node's own reply uses its current claim.
         let claim = if purpose == Purpose::Change { self.claim(repository) } else { claim };
@@ -252,8 +260,10 @@ impl Locator {
         let mut avoided = self.peers.statuses.silent();
         avoided.extend(lost.iter().map(|(node, _)| *node));
         let mut lookup =
-            Lookup::new(own, self.peers.position, key, purpose, known.into_iter().chain(lost), reply);
-        avoided.iter().for_each(|node| lookup.avoid(*node));
+            Lookup::new(own_id, self.peers.position, key, purpose, known.into_iter().chain(lost), reply);
+        for node in &avoided {
+            lookup.avoid(*node);
+        }
         if let Some([_]) = names {
             lookup.accept_leases(leasing);
         }
@@ -282,16 +292,18 @@ impl Locator {
         if subject.purpose == Purpose::Register && !may_read {
             return Event::Answered(Box::new((member, MemberChanges::default())));
         }
-        let claim = if may_read { claim.and_then(|claim| serde_json::to_value(claim).ok()) } else { None };
-        let claim = claim.as_ref().and_then(|claim| claim.as_str()).map(|claim| format!("&claim={claim}"));
+        let claim_json =
+            if may_read { claim.and_then(|claim| serde_json::to_value(claim).ok()) } else { None };
+        let claim_name = claim_json.as_ref().and_then(|json| json.as_str());
+        let claim_parameter = claim_name.map(|name| format!("&claim={name}"));
         let query = ChangesQuery {
             names: subject.names,
             since: subject.merged.and_then(|merged| merged.find(&member, subject.repository)),
-            parameters: &format!("{parameters}{}", claim.unwrap_or_default()),
+            parameters: &format!("{parameters}{}", claim_parameter.unwrap_or_default()),
         };
         let is_reading = matches!(subject.purpose, Purpose::Read | Purpose::Locate);
-        let withholds = is_reading && self.peers.misses(&node, Asked::Lookup) >= MISSES_MAX;
-        let limit = if withholds { WITHHELD_ANSWER_MAX } else { LOOKUP_ANSWER_MAX };
+        let is_withholding = is_reading && self.peers.misses(&node, Asked::Lookup) >= MISSES_MAX;
+        let limit = if is_withholding { WITHHELD_ANSWER_MAX } else { LOOKUP_ANSWER_MAX };
         let asking = Box::pin(self.peers.page_of_changes(&member, subject.repository, query, None, limit));
         let answer = if is_reading {
             self.peers.unless_silent(&node, Asked::Lookup, GONE_AFTER, asking).await
@@ -318,9 +330,10 @@ impl Locator {
             let stamps =
                 answer.changes.iter().filter(|change| change.name == *tag).map(|change| change.stamp);
             // A change from the future is not merged, so it must not pass for the announced one.
-            stamps
-                .max()
-                .filter(|one| one.time_ms <= now_ms || one.time_ms <= self.peers.newest_plausible().as_ms())
+            let latest = stamps.max()?;
+            let is_plausible =
+                latest.time_ms <= now_ms || latest.time_ms <= self.peers.newest_plausible().as_ms();
+            is_plausible.then_some(latest)
         });
         let Some(entry) = answer.entry.take() else {
             // No directory entry: the member runs an earlier release, or does not share the repository.
@@ -341,19 +354,23 @@ impl Locator {
             ..
         } = entry;
         self.peers.statuses.note(member, status);
-        let meet = |hint: Hint| {
+        let introduce = |hint: Hint| {
             let contact = hint.contact()?;
             self.peers.discovery.introduce(&contact);
             Some(contact.node)
         };
-        let all =
-            |hints: Vec<Hint>| hints.into_iter().take(2 * ASKED_MAX).filter_map(meet).collect::<Vec<_>>();
-        let holders =
-            holders.into_iter().take(2 * ASKED_MAX).filter_map(|(hint, claim)| Some((meet(hint)?, claim)));
-        let mut closer = all(closer);
+        let introduce_all = |hints: Vec<Hint>| {
+            hints.into_iter().take(2 * ASKED_MAX).filter_map(introduce).collect::<Vec<_>>()
+        };
+        let holders = holders
+            .into_iter()
+            .take(2 * ASKED_MAX)
+            .filter_map(|(hint, claim)| Some((introduce(hint)?, claim)));
+        let mut closer = introduce_all(closer);
         // Drop hints at members that are known to be lost: this node redials them separately.
         closer.retain(|node| {
-            avoided.contains(node) || self.peers.discovery.member(node).is_none_or(|one| one.is_reachable())
+            avoided.contains(node)
+                || self.peers.discovery.member(node).is_none_or(|known| known.is_reachable())
         });
         let has_accounts = self.peers.sharing.has_accounts();
         let is_believed = (status.is_established || subject.purpose == Purpose::Register) && !member.is_cache;
@@ -363,16 +380,17 @@ impl Locator {
             counts: is_believed && (member.accounts || !has_accounts),
             claim,
             listing: Listing {
-                writers: all(writers),
+                writers: introduce_all(writers),
                 holders: holders.collect(),
-                readers: all(readers),
+                readers: introduce_all(readers),
                 is_hot,
             },
             away: away.iter().filter_map(|id| id.parse().ok()).collect(),
             closer: closer.into_iter().map(|node| (node, position_of_node(&node))).collect(),
             lease: lease.map(Duration::from_millis),
             change,
-            announcement: announcement.and_then(|(hint, time_ms)| Some(Stamp { time_ms, node: meet(hint)? })),
+            announcement: announcement
+                .and_then(|(hint, time_ms)| Some(Stamp { time_ms, node: introduce(hint)? })),
         }
     }
 }

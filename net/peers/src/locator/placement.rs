@@ -41,11 +41,14 @@ impl Locator {
         let mut members = self.peers.discovery.select(|member| (!member.is_cache).then(|| member.clone()));
         members.retain_mut(|member| {
             if silent.contains(&member.node) {
-                (member.connected, member.idle) = (false, false);
+                member.connected = false;
+                member.idle = false;
             }
-            member.is_reachable()
-                || u128::from(now_ms.saturating_sub(member.seen_ms)) < absent_after
-                    && !self.replicas.is_replaced(member)
+            if member.is_reachable() {
+                return true;
+            }
+            let absent_ms = u128::from(now_ms.saturating_sub(member.seen_ms));
+            absent_ms < absent_after && !self.replicas.is_replaced(member)
         });
         members.into_iter().map(|member| (member.node, member)).collect()
     }
@@ -73,9 +76,9 @@ impl Locator {
         });
         let node = self.peers.discovery.id();
         let zone = &*self.peers.sharing.settings.zone;
-        let own = Candidate { node, position: self.peers.position, zone, is_crowded: false };
-        let candidates =
-            candidates.chain((!self.replicas.is_leaving() && !self.peers.is_cache()).then_some(own));
+        let this_node = Candidate { node, position: self.peers.position, zone, is_crowded: false };
+        let is_candidate = !self.replicas.is_leaving() && !self.peers.is_cache();
+        let candidates = candidates.chain(is_candidate.then_some(this_node));
         let key = position(repository);
         let candidates = candidates.collect::<Vec<_>>();
         let parts = if self.replicas.is_spread(repository) {
@@ -94,13 +97,15 @@ impl Locator {
         for node in &new {
             let mut member = self.peers.member(node);
             // Assume that the member may read the repository. That is checked once it has described itself.
-            (member.accounts, member.shares_accounts) = (true, true);
+            member.accounts = true;
+            member.shares_accounts = true;
             members.insert(*node, member);
         }
         let Ok(Placement { ranking, parts, .. }) = self.placement(repository, &members) else { return };
-        let holders = if parts.is_empty() { self.peers.sharing.settings.copies } else { WINDOW };
+        let holder_count = if parts.is_empty() { self.peers.sharing.settings.copies } else { WINDOW };
         // One more, in case a replica holder refuses or the writer is not known yet.
-        let first = ranking.nodes.iter().take(holders + 1);
-        join_all(first.filter(|node| new.contains(node)).map(|node| self.peers.discovery.reach(node))).await;
+        let best_ranked = ranking.nodes.iter().take(holder_count + 1);
+        join_all(best_ranked.filter(|node| new.contains(node)).map(|node| self.peers.discovery.reach(node)))
+            .await;
     }
 }

@@ -40,19 +40,20 @@ pub async fn announce_provider_records(peers: Arc<Peers>) {
         if peers.discovery.members().len() < MEMBERS_MIN || !has_earlier_releases(&peers) {
             continue;
         }
-        let had = std::mem::take(&mut announced);
+        let announced_before = std::mem::take(&mut announced);
         let mut offered = peers.engine_repositories(BTreeSet::new()).await;
         offered.extend(peers.sharing.shared_here().unwrap_or_default());
         for repository in offered {
             let now = clock.monotonic();
-            let last = had.get(&repository).copied().filter(|at| now < *at + REPEATED_AFTER);
-            if last.is_none() {
+            let announced_at =
+                announced_before.get(&repository).copied().filter(|at| now < *at + REPEATED_AFTER);
+            if announced_at.is_none() {
                 peers.discovery.provide(&key_of(&repository)).await;
                 clock.sleep(PAUSE).await;
             }
-            announced.insert(repository, last.unwrap_or(now));
+            announced.insert(repository, announced_at.unwrap_or(now));
         }
-        for gone in had.keys().filter(|repository| !announced.contains_key(*repository)) {
+        for gone in announced_before.keys().filter(|repository| !announced.contains_key(*repository)) {
             peers.discovery.withdraw(&key_of(gone)).await;
         }
     }

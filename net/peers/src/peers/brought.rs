@@ -11,8 +11,8 @@ use super::Peers;
 /// A tag for which this node has brought one image, while the swarm had another or had deleted it.
 pub(super) struct Rivals {
     tag: Tag,
-    own: Digest,
-    of_swarm: Option<Digest>,
+    own_image: Digest,
+    swarm_image: Option<Digest>,
 }
 
 impl Peers {
@@ -27,34 +27,37 @@ impl Peers {
         let view = self.registry.stored().view()?;
         let joined_ms = self.join.record().joined_ms;
         let mut rivals = Vec::new();
-        let mut kept = Vec::new();
+        let mut restamps = Vec::new();
         for change in changes.iter().filter(|change| !was_asked || change.stamp.time_ms < joined_ms) {
-            let own = view.change(repository, &change.name)?;
-            if change.stamp.node == self.discovery.id() || !self.has_brought(&view, change, own.as_ref())? {
+            let own_change = view.change(repository, &change.name)?;
+            if change.stamp.node == self.discovery.id()
+                || !self.has_brought(&view, change, own_change.as_ref())?
+            {
                 continue;
             }
-            let own_ms = own.as_ref().map(|own| own.stamp.time_ms);
+            let own_ms = own_change.as_ref().map(|own_change| own_change.stamp.time_ms);
             if change.target.is_none() && own_ms <= Some(change.stamp.time_ms) {
-                if self.has_seen_brought(change, own_ms) {
+                if self.was_meant_for_brought(change, own_ms) {
                     continue;
                 }
                 let repository = repository.clone();
                 let name = change.name.clone();
                 let to = NewStamp::Brought(change.stamp.time_ms + 1);
-                kept.push(Restamp { repository, name, from_ms: own_ms, to });
+                restamps.push(Restamp { repository, name, from_ms: own_ms, to });
             }
-            if let (Reference::Tag(tag), Some(own)) = (&change.name, own.and_then(|own| own.target))
-                && change.target.as_ref() != Some(&own)
+            if let Reference::Tag(tag) = &change.name
+                && let Some(own_image) = own_change.and_then(|own_change| own_change.target)
+                && change.target.as_ref() != Some(&own_image)
             {
-                rivals.push(Rivals { tag: tag.clone(), own, of_swarm: change.target.clone() });
+                rivals.push(Rivals { tag: tag.clone(), own_image, swarm_image: change.target.clone() });
             }
         }
         drop(view);
         // Of several deletions of a name, the latest counts.
-        kept.sort_by_key(|one| {
-            std::cmp::Reverse(if let NewStamp::Brought(time_ms) = one.to { time_ms } else { 0 })
+        restamps.sort_by_key(|restamp| {
+            std::cmp::Reverse(if let NewStamp::Brought(time_ms) = restamp.to { time_ms } else { 0 })
         });
-        self.restamp(kept).await?;
+        self.restamp(restamps).await?;
         Ok(rivals)
     }
 
@@ -71,11 +74,14 @@ impl Peers {
     ///
     /// It was if its stamp directly follows the name's own, or if its author was in one swarm with this node while the
     /// name existed. The secret of that swarm may have changed since.
-    fn has_seen_brought(&self, deletion: &NameChange, own_ms: Option<u64>) -> bool {
+    fn was_meant_for_brought(&self, deletion: &NameChange, own_ms: Option<u64>) -> bool {
         let record = self.join.record();
-        own_ms.is_some_and(|own_ms| own_ms + 1 == deletion.stamp.time_ms)
-            || own_ms < Some(record.left_ms)
-                && record.former_members.contains(&deletion.stamp.node.to_string())
+        let follows_directly = own_ms.is_some_and(|own_ms| own_ms + 1 == deletion.stamp.time_ms);
+        if follows_directly {
+            return true;
+        }
+        let existed_before_leaving = own_ms < Some(record.left_ms);
+        existed_before_leaving && record.former_members.contains(&deletion.stamp.node.to_string())
     }
 
     /// After the merge, records which of the rivals has kept each tag.
@@ -84,11 +90,11 @@ impl Peers {
         repository: &RepositoryName,
         rivals: Vec<Rivals>,
     ) -> Result<(), Error> {
-        for Rivals { tag, own, of_swarm } in rivals {
+        for Rivals { tag, own_image, swarm_image } in rivals {
             let Some(image) = self.registry.stored().view()?.tag(repository, &tag)? else { continue };
-            let is_brought = image == own;
+            let is_brought = image == own_image;
             let tag = tag.to_string();
-            let before = if is_brought { of_swarm } else { Some(own) };
+            let before = if is_brought { swarm_image } else { Some(own_image) };
             let replaced = ReplacedTag { repository: repository.clone(), tag, image, before, is_brought };
             if self.join.note_replaced(replaced.clone()) {
                 tracing::warn!("{replaced}");

@@ -72,13 +72,14 @@ impl Peers {
         limit: Duration,
     ) -> Result<MemberChanges, PeerError> {
         if self.sharing.excludes(member, repository) {
-            // Connect first if the member has not described itself yet: it may have the same accounts.
-            let described =
-                if member.protocol > 0 { None } else { Some(self.discovery.reach(&member.node).await) };
-            match described {
-                Some(None) => return Err(PeerError::NotConnected),
-                Some(Some(member)) if member.shares_accounts => {}
-                _ => return Ok(MemberChanges::default()),
+            let has_described_itself = member.protocol > 0;
+            if has_described_itself {
+                return Ok(MemberChanges::default());
+            }
+            // Connect first: the member may have the same accounts.
+            let described = self.discovery.reach(&member.node).await.ok_or(PeerError::NotConnected)?;
+            if !described.shares_accounts {
+                return Ok(MemberChanges::default());
             }
         }
         let mut path = format!("/peer/v1/changes?repository={repository}");
@@ -92,8 +93,8 @@ impl Peers {
             path.push_str(&format!("&since={since}"));
         }
         // Outside a lookup, all changes since a position may come at once: the alternative is the whole list.
-        let is_brief = query.since.is_none() || after.is_some() || query.parameters.contains("&lookup=");
-        if query.names.is_none() && is_brief {
+        let is_paged = query.since.is_none() || after.is_some() || query.parameters.contains("&lookup=");
+        if query.names.is_none() && is_paged {
             path.push_str(&format!("&n={PAGE}"));
         }
         if let Some(after) = after {

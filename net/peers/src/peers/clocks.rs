@@ -37,36 +37,36 @@ pub struct Clocks(Mutex<HashMap<NodeId, UnixTime>>);
 
 impl Peers {
     /// Records the time that a member has just sent.
-    pub fn note_clock(&self, node: NodeId, its_time: UnixTime) {
+    pub fn note_clock(&self, node: NodeId, member_time: UnixTime) {
         let clock = &self.runtime.clock;
-        let believed = its_time.min(clock.now() + LEAD_MAX);
+        let believed = member_time.min(clock.now() + LEAD_MAX);
         self.clocks.0.lock().insert(node, believed.saturating_sub(clock.monotonic()));
     }
 
     /// The latest timestamp that is accepted, by the clock of this node or the median of all, whichever is later.
     pub fn newest_plausible(&self) -> UnixTime {
-        let own = self.runtime.clock.now();
+        let own_time = self.runtime.clock.now();
         let mut clocks = self.other_clocks();
-        clocks.push(own);
+        clocks.push(own_time);
         clocks.sort_unstable();
-        own.max(clocks[clocks.len() / 2]) + AHEAD_MAX
+        own_time.max(clocks[clocks.len() / 2]) + AHEAD_MAX
     }
 
     /// The latest timestamp that any member would accept, also an absent one; `None` unless others confirm the clock of this
     /// node. Two slow clocks confirm each other, so they must outnumber the absent members with unknown clocks.
     pub(super) fn confirmed_limit(&self) -> Option<UnixTime> {
-        let own = self.runtime.clock.now();
+        let own_time = self.runtime.clock.now();
         let connected = self.other_clocks();
-        let confirming = connected.iter().filter(|other| other.distance(own) < AHEAD_MAX).count();
+        let confirming = connected.iter().filter(|other| other.distance(own_time) < AHEAD_MAX).count();
         let absent = self.discovery.select(|member| (!member.is_reachable()).then_some(member.node));
         let elapsed = self.runtime.clock.monotonic();
         let starts = self.clocks.0.lock();
         let of_absent = Vec::from_iter(absent.iter().filter_map(|node| Some(*starts.get(node)? + elapsed)));
         let unknown = absent.len() - of_absent.len();
-        if own <= NEVER_SET_BEFORE || confirming < unknown.max(1) {
+        if own_time <= NEVER_SET_BEFORE || confirming < unknown.max(1) {
             return None;
         }
-        Some(connected.into_iter().chain(of_absent).fold(own, UnixTime::max) + AHEAD_MAX)
+        Some(connected.into_iter().chain(of_absent).fold(own_time, UnixTime::max) + AHEAD_MAX)
     }
 
     /// Refuses a change if the clock of this node is far from those of all other members.
@@ -74,8 +74,8 @@ impl Peers {
     /// `answered` has the clocks of the few members that a lookup has reached. These may be wrong themselves, so the
     /// clocks of all connected members are compared before a refusal.
     pub fn check_clock(&self, answered: &[UnixTime]) -> Result<(), NamesError> {
-        let own = self.runtime.clock.now();
-        compare(own, answered).or_else(|_| compare(own, &[answered, &self.other_clocks()].concat()))
+        let own_time = self.runtime.clock.now();
+        compare(own_time, answered).or_else(|_| compare(own_time, &[answered, &self.other_clocks()].concat()))
     }
 
     /// The clocks of the connected members. Forgets the members that are gone or idle.
@@ -93,12 +93,12 @@ impl Peers {
     }
 }
 
-fn compare(own: UnixTime, others: &[UnixTime]) -> Result<(), NamesError> {
-    let ahead = others.iter().map(|other| own.lead_over(*other)).min().unwrap_or_default();
+fn compare(own_time: UnixTime, others: &[UnixTime]) -> Result<(), NamesError> {
+    let ahead = others.iter().map(|other| own_time.lead_over(*other)).min().unwrap_or_default();
     if ahead > AHEAD_MAX {
         return Err(NamesError::ClockAhead(ahead.as_secs() / 60));
     }
-    let behind = others.iter().map(|other| other.lead_over(own)).min().unwrap_or_default();
+    let behind = others.iter().map(|other| other.lead_over(own_time)).min().unwrap_or_default();
     // With only one other clock, do not refuse: of two nodes that disagree, the one that is ahead refuses already.
     if behind > BEHIND_MAX && others.len() > 1 {
         return Err(NamesError::ClockBehind(behind.as_secs() / 3_600));

@@ -83,10 +83,10 @@ impl Peers {
         let mut dangling = Vec::new();
         for tag in view.tags_of(repository, manifest, CHANGES_MAX)? {
             if !self.registry.settings().storage.is_immutable(repository, &tag) {
-                let change = view.change(repository, &Reference::Tag(tag))?;
-                dangling.extend(
-                    change.filter(|change| change.stamp < deletion.stamp || is_known(change.stamp.node)),
-                );
+                let Some(change) = view.change(repository, &Reference::Tag(tag))? else { continue };
+                if change.stamp < deletion.stamp || is_known(change.stamp.node) {
+                    dangling.push(change);
+                }
             }
         }
         Ok(dangling)

@@ -66,14 +66,20 @@ impl Peers {
         let searches_lan = self.sharing.settings.mdns
             && self.joined_at.is_some_and(|at| self.runtime.clock.monotonic() < at + FOUND_ON_LAN_WITHIN);
         let has_met_others = !self.departures.departed.lock().is_empty();
-        self.discovery.select(|_| Some(())).is_empty()
-            && (has_met_others || !(searches_lan || self.discovery.expects_members()))
+        let knows_members = !self.discovery.select(|_| Some(())).is_empty();
+        if knows_members {
+            return false;
+        }
+        if has_met_others {
+            return true;
+        }
+        !searches_lan && !self.discovery.expects_members()
     }
 
     /// Whether this node has settled in a swarm whose other members are all caches, so that it need not ask them.
     pub fn is_only_storage_member(&self) -> bool {
         self.own_status(None).is_established
-            && self.discovery.select(|one| (!one.is_cache).then_some(())).is_empty()
+            && self.discovery.select(|member| (!member.is_cache).then_some(())).is_empty()
     }
 
     /// The other storage member, if the swarm has exactly two and both keep everything.
@@ -81,16 +87,17 @@ impl Peers {
         if self.is_cache() || self.sharing.settings.copies == 1 || self.join.record().is_filling {
             return None;
         }
-        let mut others = self.discovery.select(|one| (!one.is_cache).then(|| one.clone()));
+        let mut others = self.discovery.select(|member| (!member.is_cache).then(|| member.clone()));
         if others.len() == 1 { others.pop() } else { None }
     }
 
     /// The storage members that have been away for less than `DOUBTED_FOR_MS`, and when each was last seen.
     pub fn lost_members(&self) -> Vec<(NodeId, u64)> {
         let now_ms = self.runtime.clock.unix_ms();
-        self.discovery.select(|one| {
-            let is_lost = !one.is_reachable() && !one.is_cache && now_ms < one.seen_ms + DOUBTED_FOR_MS;
-            is_lost.then_some((one.node, one.seen_ms))
+        self.discovery.select(|member| {
+            let is_lost =
+                !member.is_reachable() && !member.is_cache && now_ms < member.seen_ms + DOUBTED_FOR_MS;
+            is_lost.then_some((member.node, member.seen_ms))
         })
     }
 

@@ -37,9 +37,12 @@ impl Peers {
 
     /// See [`dockless_registry::Names::confirm_list`].
     pub fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError> {
-        let found = self.gaps.0.get(list).filter(|(at, _)| *at >= begun).map(|(_, gap)| gap);
-        match found.or_else(|| (*list == ListOf::Repositories).then(|| self.known_gap_in_catalog()).flatten())
-        {
+        let gap = match self.gaps.0.get(list) {
+            Some((found_at, gap)) if found_at >= begun => Some(gap),
+            _ if *list == ListOf::Repositories => self.known_gap_in_catalog(),
+            _ => None,
+        };
+        match gap {
             None => Ok(Freshness::Current),
             Some(Gap::CutOff) => Ok(Freshness::Unconfirmed),
             Some(Gap::Doubt(why)) => Err(why),

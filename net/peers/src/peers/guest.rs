@@ -186,9 +186,10 @@ impl Guest {
         if matches!(answer, Err(PeerError::Timeout(_))) {
             self.silent.insert(other.node, peers.runtime.clock.monotonic());
         }
-        let response: PermitResponse = serde_json::from_slice(&answer.ok()??.1).ok()?;
-        if let Some(theirs) = &response.permit {
-            self.accept_permit(&other.node, theirs);
+        let Ok(Some((_, body))) = answer else { return None };
+        let response: PermitResponse = serde_json::from_slice(&body).ok()?;
+        if let Some(their_permit) = &response.permit {
+            self.accept_permit(&other.node, their_permit);
         }
         response.has.then_some(other)
     }

@@ -42,7 +42,7 @@ impl Peers {
         let mut merged = Merged::default();
         let mut members = self.connected();
         let mut asked = BTreeSet::new();
-        let mut reported = BTreeMap::new();
+        let mut reported_lost = BTreeMap::new();
         // A node knows only a part of a large swarm, but every storage member is known to its neighbours.
         while !members.is_empty() && asked.len() + members.len() <= MEMBERS_MAX {
             asked.extend(members.iter().map(|member| member.node));
@@ -50,19 +50,21 @@ impl Peers {
             let mut named = BTreeSet::new();
             for Surroundings { neighbours, lost } in merged.surroundings.drain(..) {
                 let contacts = neighbours.into_iter().take(NEIGHBOURS).filter_map(Hint::contact);
-                for contact in contacts.filter(|one| !asked.contains(&one.node) && !self.is_gone(&one.node)) {
-                    if named.insert(contact.node) {
+                for contact in contacts {
+                    let is_unasked = !asked.contains(&contact.node) && !self.is_gone(&contact.node);
+                    if is_unasked && named.insert(contact.node) {
                         self.discovery.introduce(&contact);
                     }
                 }
                 let lost = lost.into_iter().take(LOST_MAX);
-                reported.extend(lost.filter_map(|(id, seen_ms)| Some((id.parse::<NodeId>().ok()?, seen_ms))));
+                reported_lost
+                    .extend(lost.filter_map(|(id, seen_ms)| Some((id.parse::<NodeId>().ok()?, seen_ms))));
             }
             members = named.iter().map(|node| self.member(node)).collect();
         }
-        reported.retain(|node, _| !asked.contains(node));
+        reported_lost.retain(|node, _| !asked.contains(node));
         let gap = if members.is_empty() {
-            self.gap_in_catalog(&merged, reported)
+            self.gap_in_catalog(&merged, reported_lost)
         } else {
             Some(Gap::Doubt(NamesError::TooManyMembers(MEMBERS_MAX)))
         };
@@ -77,13 +79,13 @@ impl Peers {
     fn is_gone(&self, node: &NodeId) -> bool {
         let member = self.discovery.member(node);
         *node == self.discovery.id()
-            || member.map_or(self.departures.has_left(node), |one| !one.is_reachable())
+            || member.map_or(self.departures.has_left(node), |member| !member.is_reachable())
     }
 
     /// The gap in the catalog that is known without a request. The registry sends no request while no member is
     /// reachable.
     pub(super) fn known_gap_in_catalog(&self) -> Option<Gap> {
-        let answered = self.discovery.select(|one| one.is_reachable().then_some(())).len();
+        let answered = self.discovery.select(|member| member.is_reachable().then_some(())).len();
         self.gap_in_catalog(&Merged { answered, ..Merged::default() }, BTreeMap::new())
     }
 
@@ -92,22 +94,23 @@ impl Peers {
     /// No directory lists all repositories, so any `swarm.copies` storage members that were lost together may have had
     /// all replicas of a repository. `lost` has the members that others report as lost, and when each was last seen.
     fn gap_in_catalog(&self, merged: &Merged, mut lost: BTreeMap<NodeId, u64>) -> Option<Gap> {
-        let own = self.discovery.id();
+        let own_id = self.discovery.id();
         let now_ms = self.runtime.clock.unix_ms();
         lost.retain(|node, _| {
-            *node != own && self.discovery.member(node).is_none() && !self.departures.has_left(node)
+            *node != own_id && self.discovery.member(node).is_none() && !self.departures.has_left(node)
         });
         lost.extend(self.lost_members());
-        lost.extend(merged.failed.iter().filter(|one| !one.is_cache).map(|one| (one.node, now_ms)));
-        if merged.answered == 0
-            && !self.is_only_member()
-            && (self.is_cache() || self.discovery.members().is_empty())
+        lost.extend(
+            merged.failed.iter().filter(|member| !member.is_cache).map(|member| (member.node, now_ms)),
+        );
+        let has_no_answer = merged.answered == 0;
+        if has_no_answer && !self.is_only_member() && (self.is_cache() || self.discovery.members().is_empty())
         {
             Some(Gap::Doubt(NamesError::NotConnected))
         } else if self.were_lost_together(lost.into_iter()) || self.lacks_engines(merged) {
             Some(Gap::Doubt(NamesError::ListersUnreachable))
         } else {
-            (merged.answered == 0 && !self.is_only_member()).then_some(Gap::CutOff)
+            (has_no_answer && !self.is_only_member()).then_some(Gap::CutOff)
         }
     }
 
@@ -118,9 +121,9 @@ impl Peers {
 
     /// What a member needs to know, besides the repositories of this node, to complete its catalog.
     pub fn surroundings(&self) -> Surroundings {
-        let storage = self
-            .discovery
-            .select(|one| (one.is_reachable() && !one.is_cache).then_some((one.node, one.position)));
+        let storage = self.discovery.select(|member| {
+            (member.is_reachable() && !member.is_cache).then_some((member.node, member.position))
+        });
         let neighbours = closest(self.position, storage.into_iter(), NEIGHBOURS);
         let lost = self.lost_members().into_iter().take(LOST_MAX);
         Surroundings {
@@ -149,7 +152,7 @@ impl Peers {
         last: Option<&str>,
         limit: usize,
     ) {
-        let list = async |member: &Member| {
+        let read_list = async |member: &Member| {
             let mut list = Names { next: last.map(str::to_owned), ..Names::default() };
             loop {
                 let after = list.next.take().map(|after| format!("&after={}", escaped(&after)));
@@ -165,7 +168,7 @@ impl Peers {
                 }
             }
         };
-        let lists: Vec<_> = members.iter().map(list).collect();
+        let lists: Vec<_> = members.iter().map(read_list).collect();
         let mut asking = futures_util::stream::iter(lists).buffer_unordered(LISTED_AT_ONCE);
         while let Some(list) = asking.next().await {
             match list {
@@ -202,9 +205,9 @@ impl Peers {
 
 /// Percent-encodes a client's text as the value of a query parameter. Valid names stay as they are.
 fn escaped(text: &str) -> String {
-    let byte = |byte: u8| {
+    let escape = |byte: u8| {
         let is_plain = byte.is_ascii_alphanumeric() || b"._-/".contains(&byte);
         if is_plain { char::from(byte).to_string() } else { format!("%{byte:02X}") }
     };
-    text.bytes().map(byte).collect()
+    text.bytes().map(escape).collect()
 }

@@ -67,9 +67,16 @@ struct Contact {
     probed_since: Option<Duration>,
     /// When the last probe ended; `None` while it runs.
     probed_until: Option<Duration>,
-    /// For each [`Asked`], the requests in a row that got no response in [`SILENT_AFTER`], and when the last one ended.
-    misses: [(u32, Duration); 2],
+    /// One entry for each [`Asked`].
+    misses: [Misses; 2],
     is_probing: bool,
+}
+
+/// The requests in a row that got no response in [`SILENT_AFTER`].
+#[derive(Clone, Copy, Default)]
+struct Misses {
+    count: u32,
+    last_ended_at: Duration,
 }
 
 impl Default for Liveness {
@@ -80,7 +87,8 @@ impl Default for Liveness {
 
 impl Contact {
     fn heard(&mut self, now: Duration) {
-        (self.heard_at, self.probed_since) = (Some(now), None);
+        self.heard_at = Some(now);
+        self.probed_since = None;
     }
 
     /// For how long probes were unanswered.
@@ -95,23 +103,27 @@ impl Contact {
         if self.heard_at.is_some_and(|at| now < at + QUIET_AFTER) {
             return false;
         }
-        if self.probed_until.take().is_some_and(|until| now >= until + REMEMBERED_FOR) {
+        let last_probe_end = self.probed_until.take();
+        if last_probe_end.is_some_and(|until| now >= until + REMEMBERED_FOR) {
             self.probed_since = None;
         }
         self.probed_since.get_or_insert(now);
-        !std::mem::replace(&mut self.is_probing, true)
+        let was_probing = self.is_probing;
+        self.is_probing = true;
+        !was_probing
     }
 
     fn end_probe(&mut self, now: Duration, is_answered: bool) {
-        (self.is_probing, self.probed_until) = (false, Some(now));
+        self.is_probing = false;
+        self.probed_until = Some(now);
         if is_answered {
             self.heard(now);
         }
     }
 
     fn misses(&self, asked: Asked, now: Duration) -> u32 {
-        let (count, at) = self.misses[asked as usize];
-        if now < at + REMEMBERED_FOR { count } else { 0 }
+        let Misses { count, last_ended_at } = self.misses[asked as usize];
+        if now < last_ended_at + REMEMBERED_FOR { count } else { 0 }
     }
 }
 
@@ -130,10 +142,10 @@ impl Drop for Waiting<'_> {
         let mut contact = self.contact.lock();
         if self.is_answered {
             contact.heard(now);
-            contact.misses[self.asked as usize].0 = 0;
+            contact.misses[self.asked as usize].count = 0;
         } else if now >= self.began + SILENT_AFTER {
-            let misses = contact.misses(self.asked, now).saturating_add(1);
-            contact.misses[self.asked as usize] = (misses, now);
+            let count = contact.misses(self.asked, now).saturating_add(1);
+            contact.misses[self.asked as usize] = Misses { count, last_ended_at: now };
         }
     }
 }

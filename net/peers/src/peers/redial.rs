@@ -65,13 +65,15 @@ impl Peers {
             Some(round_trip) => (round_trip * ROUND_TRIPS).clamp(GRACE_MIN, GRACE_MAX),
             None => GRACE_UNMEASURED,
         };
-        let left = (began + grace).saturating_sub(clock.monotonic());
+        let remaining = (began + grace).saturating_sub(clock.monotonic());
         // The result is ignored: the stage is checked below.
-        let _ =
-            timeout(clock, left, async { stage.wait_for(|now| *now != Stage::Probing).await.is_ok() }).await;
+        let _ = timeout(clock, remaining, async {
+            stage.wait_for(|stage| *stage != Stage::Probing).await.is_ok()
+        })
+        .await;
         if *stage.borrow() == Stage::Connecting {
             // An error means that the node is leaving its swarm.
-            let _ = stage.wait_for(|now| *now == Stage::Ended).await;
+            let _ = stage.wait_for(|stage| *stage == Stage::Ended).await;
         }
     }
 
@@ -85,7 +87,7 @@ impl Peers {
         if !has_failed() {
             let (_, mut stage) = self.current_dial(member.node);
             // An error means that the node is leaving its swarm.
-            let _ = stage.wait_for(|now| *now != Stage::Probing).await;
+            let _ = stage.wait_for(|stage| *stage != Stage::Probing).await;
         }
         has_failed()
     }
@@ -119,7 +121,8 @@ impl Peers {
         while clock.monotonic() < until {
             if self.discovery.reach(node).await.is_some() {
                 self.heard(node);
-                return self.statuses.note_heard(node);
+                self.statuses.note_heard(node);
+                return;
             }
             clock.sleep(RETRY_AFTER).await;
         }

@@ -62,7 +62,7 @@ impl Stamps {
 
 impl Peers {
     pub(super) async fn restamp(&self, names: Vec<Restamp>) -> Result<(), Error> {
-        let repositories = Vec::from_iter(names.iter().map(|one| one.repository.clone()));
+        let repositories = Vec::from_iter(names.iter().map(|name| name.repository.clone()));
         let result = self.registry.restamp(names).await;
         self.stamps.restamped.lock().extend(repositories);
         result
@@ -130,7 +130,11 @@ impl Peers {
             let to_ms = match elsewhere.get(&(stamp.node, repository.clone(), name.clone())) {
                 // The author has replaced this change, so date the outdated copy just before its successor.
                 Some(successor) if successor.target != target => successor.stamp.time_ms.saturating_sub(1),
-                _ => now_ms + times.partition_point(|time_ms| *time_ms < stamp.time_ms) as u64,
+                _ => {
+                    // One millisecond for each earlier stamp keeps the order.
+                    let rank = times.partition_point(|time_ms| *time_ms < stamp.time_ms);
+                    now_ms + rank as u64
+                }
             };
             Restamp { from_ms: Some(stamp.time_ms), to: NewStamp::Corrected(to_ms), repository, name }
         });
@@ -153,8 +157,9 @@ impl Peers {
                     else {
                         return all;
                     };
-                    for one in known.changes {
-                        all.push(((member.node, one.repository.clone(), one.name.clone()), one.change));
+                    for received in known.changes {
+                        let key = (member.node, received.repository.clone(), received.name.clone());
+                        all.push((key, received.change));
                     }
                 }
             }

@@ -25,13 +25,13 @@ pub struct NodeStatuses {
     others: Lru<NodeId, (Option<u64>, NodeStatus)>,
     /// Connected members that have let a request time out, and have not been heard since.
     silent: Mutex<BTreeSet<NodeId>>,
-    own: Mutex<Own>,
+    own: Mutex<OwnState>,
     /// See [`NodeStatus::rules`].
     rules: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
-struct Own {
+struct OwnState {
     /// Since when this node has reached other members without a break.
     joined_at: Option<Duration>,
     /// When the last complete round of registrations began, in milliseconds since 1970.
@@ -52,9 +52,8 @@ impl NodeStatuses {
 
     /// Like `of`, but `None` until the member has answered.
     pub fn given(&self, member: &Member) -> Option<NodeStatus> {
-        let given =
-            self.others.get(&member.node).filter(|(session_ms, _)| *session_ms == Some(member.session_ms));
-        given.map(|(_, status)| status)
+        let (session_ms, status) = self.others.get(&member.node)?;
+        (session_ms == Some(member.session_ms)).then_some(status)
     }
 
     /// Records what a member has said.
@@ -110,7 +109,8 @@ impl Peers {
         if has_others {
             own.joined_at.get_or_insert(self.runtime.clock.monotonic());
         } else {
-            (own.joined_at, own.registered_ms) = (None, None);
+            own.joined_at = None;
+            own.registered_ms = None;
         }
         own.is_crowded = is_crowded;
     }
