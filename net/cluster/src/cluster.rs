@@ -66,6 +66,9 @@ const REACHABLE_WITHIN: Duration = Duration::from_secs(60);
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
+/// The fewest digits of an id that name a node.
+const ID_PREFIX_MIN: usize = 4;
+
 /// Why a node is in no cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
@@ -156,7 +159,7 @@ pub enum ClusterError {
 
 /// How a node enters a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Begin {
+enum Role {
     /// As the first member, which keeps its data.
     Founder,
     /// As a further member, which must be empty.
@@ -222,13 +225,12 @@ impl Cluster {
                 has_left: AtomicBool::new(false),
                 changing: tokio::sync::Mutex::default(),
             });
-            let within = runtime.clone();
-            let place = cluster.directory.clone();
+            let disk_runtime = runtime.clone();
+            let raft_directory = cluster.directory.clone();
             let read = move || {
-                (
-                    Identity::read(&within, &place),
-                    within.disk.stat(&place.with_file_name(REMOVED_FILE)).is_ok(),
-                )
+                let identity = Identity::read(&disk_runtime, &raft_directory);
+                let has_left = disk_runtime.disk.stat(&raft_directory.with_file_name(REMOVED_FILE)).is_ok();
+                (identity, has_left)
             };
             let (identity, has_left) =
                 runtime.blocking("read the cluster", read).await.map_err(io::Error::other)?;
@@ -258,21 +260,21 @@ impl Cluster {
     /// Starts a member from its files.
     pub(crate) async fn resume(self: &Arc<Self>, identity: &Identity) -> Result<Arc<Member>, ClusterError> {
         let runtime = self.runtime.clone();
-        let place = self.ledger_directory.clone();
+        let ledger_directory = self.ledger_directory.clone();
         let tables = self.tables.clone();
-        let open = move || Replica::open(runtime, place, tables);
+        let open = move || Replica::open(runtime, ledger_directory, tables);
         let replica = self.runtime.blocking("open the tables", open).await.map_err(io::Error::other)??;
-        let member = self
-            .start(identity, Arc::new(replica), bind(&*self.runtime.network, &self.settings.listen)?)
-            .await?;
+        let replica = Arc::new(replica);
+        let listeners = bind(&*self.runtime.network, &self.settings.listen)?;
+        let member = self.start(identity, replica, listeners).await?;
         member.catch_up().await;
         Ok(member)
     }
 
-    /// Calls `tell` with the key for login tokens that all members share, now and whenever it changes; with `None` when the
-    /// node leaves its cluster. A second call has no effect.
-    pub fn on_login_key(&self, tell: impl Fn(Option<[u8; 32]>) + Send + Sync + 'static) {
-        let _ = self.on_login_key.set(Box::new(tell));
+    /// Calls `callback` with the key for login tokens that all members share, now and whenever it changes; with `None`
+    /// when the node leaves its cluster. A second call has no effect.
+    pub fn on_login_key(&self, callback: impl Fn(Option<[u8; 32]>) + Send + Sync + 'static) {
+        let _ = self.on_login_key.set(Box::new(callback));
         if let Some(member) = self.member() {
             member.keyring.publish_login_key();
         }
@@ -302,7 +304,7 @@ impl Cluster {
     /// If their files cannot be used.
     pub fn attach_volumes(&self, engine: Arc<Engine>) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
-            let _alone = self.changing.lock().await;
+            let _guard = self.changing.lock().await;
             // A second call has no effect.
             let engine = self.volumes.get_or_init(|| engine).clone();
             match self.member() {
@@ -378,12 +380,12 @@ impl Cluster {
 
     /// As [`Cluster::create`], with a secret that other nodes know already.
     pub(crate) async fn begin(self: &Arc<Self>, secret: Secret) -> Result<Token, ClusterError> {
-        let _alone = self.changing.lock().await;
+        let _guard = self.changing.lock().await;
         if self.is_joined() {
             return self.token();
         }
         let token = Token { secret, addresses: self.settings.advertise.clone() };
-        self.enter(&Identity::new(&self.runtime, token), Begin::Founder).await?;
+        self.enter(&Identity::new(&self.runtime, token), Role::Founder).await?;
         self.token()
     }
 
@@ -394,7 +396,7 @@ impl Cluster {
     /// [`ClusterError`]; the node then goes on alone, except after [`ClusterError::Waiting`].
     pub fn join(self: &Arc<Self>, token: Token) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
-            let _alone = self.changing.lock().await;
+            let _guard = self.changing.lock().await;
             if let Some(member) = self.member() {
                 if let Some(exclusion) = member.exclusion() {
                     return Err(ClusterError::Refused(exclusion.into()));
@@ -410,11 +412,11 @@ impl Cluster {
                 return Err(ClusterError::HasVolumes);
             }
             let identity = Identity::new(&self.runtime, token);
-            self.reach(&identity).await?;
+            self.check_reachability(&identity).await?;
             if let Some(engine) = self.volumes.get() {
                 engine.renew_identity().await.map_err(io::Error::other)?;
             }
-            self.enter(&identity, Begin::Joiner).await?;
+            self.enter(&identity, Role::Joiner).await?;
             let member = self.member().ok_or(ClusterError::Alone)?;
             if !member.wait_until(JOINED_WITHIN, || has_joined(&member)).await {
                 return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
@@ -436,19 +438,21 @@ impl Cluster {
             }
             let member = self.member().ok_or(ClusterError::Alone)?;
             let clock = &self.runtime.clock;
-            let mut advanced = clock.monotonic().saturating_sub(JOINED_WITHIN);
+            let mut last_progress = clock.monotonic().saturating_sub(JOINED_WITHIN);
             let mut applied = 0;
             while !member.wait_until(ASK_EVERY, || has_joined(&member)).await {
                 let jobs = self.runtime.jobs.list();
                 let is_arriving =
                     jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < JOINED_WITHIN);
-                let has_applied = std::mem::replace(&mut applied, member.applied()) < applied;
-                if is_arriving || has_applied && member.check().is_err() {
-                    advanced = clock.monotonic();
+                let applied_before = applied;
+                applied = member.applied();
+                let is_catching_up = || applied > applied_before && member.check().is_err();
+                if is_arriving || is_catching_up() {
+                    last_progress = clock.monotonic();
                 }
                 let awaits_state = applied == 0 && member.has_heard_leader();
                 let patience = if awaits_state { STATE_WRITTEN_WITHIN } else { JOINED_WITHIN };
-                if clock.monotonic() >= advanced + patience || member.stopping.is_requested() {
+                if clock.monotonic() >= last_progress + patience || member.stopping.is_requested() {
                     return Err(ClusterError::Waiting(format!(
                         "no progress for {} seconds",
                         patience.as_secs()
@@ -472,23 +476,31 @@ impl Cluster {
         Box::pin(async move {
             let member = self.member().ok_or(ClusterError::Alone)?;
             let nodes = member.members().nodes;
-            let is_named = |(id, known): &(&u64, &Node)| {
-                known.name == node || id.to_string().starts_with(node) && node.len() >= 4
-            };
-            let named: Vec<u64> = nodes.iter().filter(is_named).map(|(id, _)| *id).collect();
-            let [id] = named[..] else { return Err(ClusterError::NoSuchNode(node.to_owned())) };
-            let is_removed = || match id == member.id {
-                true => member.exclusion() == Some(Exclusion::Removed),
-                false => !member.has_member(id),
+            let mut matching_ids = Vec::new();
+            for (id, known) in &nodes {
+                let is_id_prefix = node.len() >= ID_PREFIX_MIN && id.to_string().starts_with(node);
+                if known.name == node || is_id_prefix {
+                    matching_ids.push(*id);
+                }
+            }
+            let [id] = matching_ids[..] else { return Err(ClusterError::NoSuchNode(node.to_owned())) };
+
+            let is_removed = || {
+                if id == member.id {
+                    member.exclusion() == Some(Exclusion::Removed)
+                } else {
+                    !member.has_member(id)
+                }
             };
             let leader = member.leader();
             let mut answer = member.changes.remove(id, force).await;
             // A leader that is removed hands over first, and may stop before it has answered.
-            if answer.is_err()
-                && (member.leader() != leader || leader.is_none_or(|leader| leader.node_id == id))
-                && !member.wait_until(ANSWER_MAX, is_removed).await
-            {
-                answer = member.changes.remove(id, force).await;
+            if answer.is_err() {
+                let may_have_handed_over =
+                    member.leader() != leader || leader.is_none_or(|leader| leader.node_id == id);
+                if may_have_handed_over && !member.wait_until(ANSWER_MAX, is_removed).await {
+                    answer = member.changes.remove(id, force).await;
+                }
             }
             if !is_removed() {
                 answer.map_err(ClusterError::NotRemoved)?;
@@ -511,14 +523,18 @@ impl Cluster {
 
     /// Turns a removed member into a single node that keeps its data. No effect on any other node.
     async fn go_on_alone(self: &Arc<Self>) -> Result<(), ClusterError> {
-        let _alone = self.changing.lock().await;
+        let _guard = self.changing.lock().await;
         let Some(member) = self.member().filter(|member| self.may_go_alone(member)) else { return Ok(()) };
+
+        // Record the removal durably.
         member.roster.save().await?;
         self.has_left.store(true, Ordering::SeqCst);
         let disk = self.runtime.disk.clone();
         let file = self.directory.with_file_name(REMOVED_FILE);
         let note = move || write_file_durable(&*disk, &file, b"", false);
         self.runtime.blocking("note the removal", note).await.map_err(io::Error::other)??;
+
+        // Stop the member. Readers keep seeing its last state.
         let ledger = self.ledger();
         let switch = ledger.switch().await;
         switch.pause(member.replica.view());
@@ -528,6 +544,8 @@ impl Cluster {
         {
             tracing::error!(%error, "volumes cannot be used here until the node restarts");
         }
+
+        // Delete the files of the cluster, and open the tables as the node's own ledger.
         let runtime = self.runtime.clone();
         let directory = self.directory.clone();
         let tables = self.ledger_directory.clone();
@@ -573,7 +591,7 @@ impl Cluster {
     }
 
     /// Makes sure that this node and a member reach each other before anything is changed here.
-    async fn reach(&self, identity: &Identity) -> Result<(), ClusterError> {
+    async fn check_reachability(&self, identity: &Identity) -> Result<(), ClusterError> {
         let peers = self.peers_for(identity)?;
         let inviting = Node::at(identity.token.addresses.clone());
         let look = Request::Look { from: identity.id, announcement: None };
@@ -584,28 +602,28 @@ impl Cluster {
             }
             Err(error) => return Err(ClusterError::Unreachable(error.to_string())),
         };
-        refuse(&self.ledger().view()?, Begin::Joiner)?;
+        check_may_enter(&self.ledger().view()?, Role::Joiner)?;
         let probe = Request::Probe { node: self.node(identity), versions: Versions::OWN };
         if seen.versions().messages < probe.version() {
             return Ok(());
         }
         let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
-        let probing = Box::pin(peers.order(&inviting, &probe, PROBE_MAX));
+        let probing = Box::pin(peers.execute_on(&inviting, &probe, PROBE_MAX));
         self.while_greeting(&channel, probing).await?.map_err(ClusterError::Refused)
     }
 
     /// Replaces the node's own ledger with the raft. After an error, the node continues with its own ledger.
-    async fn enter(self: &Arc<Self>, identity: &Identity, begin: Begin) -> Result<(), ClusterError> {
+    async fn enter(self: &Arc<Self>, identity: &Identity, role: Role) -> Result<(), ClusterError> {
         let listeners = bind(&*self.runtime.network, &self.settings.listen)?;
         let ledger = self.ledger();
         let switch = ledger.switch().await;
         let alone = switch.take()?.ok_or(ClusterError::Member)?;
-        let refused = alone.view().map_err(ClusterError::from).and_then(|view| refuse(&view, begin));
+        let refused = alone.view().map_err(ClusterError::from).and_then(|view| check_may_enter(&view, role));
         if let Err(error) = refused {
             switch.leave(alone);
             return Err(error);
         }
-        match self.take_over(&alone, identity, begin, listeners).await {
+        match self.take_over(&alone, identity, role, listeners).await {
             Ok(member) => {
                 switch.join(RaftLedger(member.clone()));
                 self.share_volumes(&member).await;
@@ -622,45 +640,47 @@ impl Cluster {
         }
     }
 
+    /// Turns the tables of the node's own ledger into a replica, and starts a member on them.
     async fn take_over(
         self: &Arc<Self>,
         alone: &LocalLedger,
         identity: &Identity,
-        begin: Begin,
+        role: Role,
         listeners: Vec<Box<dyn Listener>>,
     ) -> Result<Arc<Member>, ClusterError> {
         forget_group(alone).await?;
         dockless_store::forget_cluster(alone).await?;
         let tables = alone.hand_over().await?;
         let runtime = self.runtime.clone();
-        let place = self.ledger_directory.clone();
-        let replica = Arc::new(Replica::take_over(runtime.clone(), place, self.tables.clone(), tables)?);
-        let replica_here = replica.clone();
+        let ledger_directory = self.ledger_directory.clone();
+        let replica =
+            Arc::new(Replica::take_over(runtime.clone(), ledger_directory, self.tables.clone(), tables)?);
+        let new_replica = replica.clone();
         let node = self.node(identity);
         let directory = self.directory.clone();
-        let kept = identity.clone();
+        let new_identity = identity.clone();
         let prepare = move || -> Result<(), ClusterError> {
-            match begin {
-                Begin::Joiner => replica_here.clear()?,
-                Begin::Founder => {
-                    let index = replica_here.view().index();
+            match role {
+                Role::Joiner => new_replica.clear()?,
+                Role::Founder => {
+                    let index = new_replica.view().index();
                     // As if this node had led from the beginning.
-                    let position = Position { term: 1, leader: kept.id, index };
-                    let members = Members::only(kept.id, node);
+                    let position = Position { term: 1, leader: new_identity.id, index };
+                    let members = Members::only(new_identity.id, node);
                     let applied = Some(position);
                     let members_since = Some(position);
                     let progress = AppliedLog { applied, members_since, members };
-                    replica_here.apply(&[], index, &to_json(&progress))?;
-                    replica_here.checkpoint()?;
+                    new_replica.apply(&[], index, &to_json(&progress))?;
+                    new_replica.checkpoint()?;
                 }
             }
             // Remove what a failed attempt has left behind.
             remove_tree(&*runtime.disk, &directory)?;
-            Ok(kept.write(&runtime, &directory)?)
+            Ok(new_identity.write(&runtime, &directory)?)
         };
         self.runtime.blocking("begin a cluster", prepare).await.map_err(io::Error::other)??;
         let member = self.start(identity, replica, listeners).await?;
-        if begin == Begin::Founder && !member.wait_until(FOUNDED_WITHIN, || member.check().is_ok()).await {
+        if role == Role::Founder && !member.wait_until(FOUNDED_WITHIN, || member.check().is_ok()).await {
             self.leave_member(&member).await;
             return Err(ClusterError::Files(io::Error::other("the first node did not become the leader")));
         }
@@ -669,8 +689,8 @@ impl Cluster {
 
     async fn leave_member(&self, member: &Member) {
         *self.member.write() = None;
-        if let Some(tell) = self.on_login_key.get() {
-            tell(None);
+        if let Some(callback) = self.on_login_key.get() {
+            callback(None);
         }
         if let Err(error) = member.stop().await {
             tracing::warn!(%error, "the raft of the ledger did not shut down cleanly");
@@ -685,6 +705,7 @@ impl Cluster {
         }
     }
 
+    /// Starts a member and its background tasks, and makes it the member of this node.
     async fn start(
         self: &Arc<Self>,
         identity: &Identity,
@@ -719,12 +740,14 @@ impl Cluster {
         member.keyring.publish_login_key();
         self.runtime.spawn("cluster membership", member.changes.clone().keep_membership());
         *self.member.write() = Some(member.clone());
+
+        // Continue as a single node once the cluster removes this member.
         let cluster = self.clone();
-        let removed = member.clone();
+        let watched_member = member.clone();
         self.runtime.spawn("cluster removal", async move {
-            let mut roster = removed.roster.current.subscribe();
+            let mut roster = watched_member.roster.current.subscribe();
             tokio::select! {
-                () = removed.stopping.requested() => return,
+                () = watched_member.stopping.requested() => return,
                 _ = roster.wait_for(|roster| roster.exclusion.is_some()) => {}
             }
             // Wait for the ledger, which a starting node does not have yet.
@@ -762,14 +785,16 @@ impl Cluster {
             let members = member.members();
             let applied = member.applied();
             let leader = member.leader().map(|leader| leader.node_id);
-            let of_volumes = member.volumes.applied();
-            let running = member.look_at_all(&members).await;
+            let volumes_applied = member.volumes.applied();
+            let running = member.statuses_of(&members).await;
             let describe = |(id, node): (&u64, &Node)| {
                 let seen = running.get(id);
-                let role = match members.is_voter(*id) {
-                    false => "joining",
-                    true if leader == Some(*id) && seen.is_some() => "leader",
-                    true => "follower",
+                let role = if !members.is_voter(*id) {
+                    "joining"
+                } else if leader == Some(*id) && seen.is_some() {
+                    "leader"
+                } else {
+                    "follower"
                 };
                 ClusterMember {
                     id: id.to_string(),
@@ -780,8 +805,8 @@ impl Cluster {
                     applied: seen.map(|seen| seen.applied),
                     // Report at least 1 for a node that is behind: it cannot count the blobs of entries that it lacks.
                     missing_blobs: seen.map(|seen| {
-                        seen.missing
-                            .max(u64::from(seen.applied < applied || seen.volumes_applied < of_volumes))
+                        let is_behind = seen.applied < applied || seen.volumes_applied < volumes_applied;
+                        if is_behind { seen.missing.max(1) } else { seen.missing }
                     }),
                     following: Some(seen.is_some_and(|seen| seen.writable)),
                     release: seen.and_then(|seen| Some(seen.announcement.as_ref()?.profile.release.clone())),
@@ -795,11 +820,11 @@ impl Cluster {
 }
 
 /// Fails if the node is in a swarm, or wants to join although it has images.
-fn refuse(view: &View, begin: Begin) -> Result<(), ClusterError> {
+fn check_may_enter(view: &View, role: Role) -> Result<(), ClusterError> {
     if view.member()?.is_some() {
         return Err(ClusterError::Swarm);
     }
-    if begin == Begin::Joiner && !is_empty(view)? {
+    if role == Role::Joiner && !is_empty(view)? {
         return Err(ClusterError::NotEmpty);
     }
     Ok(())

@@ -59,32 +59,38 @@ impl BlobCopies {
     async fn confirm_complete(&self, id: u64, node: &Node, applied: u64) -> Result<(), MemberError> {
         let request = Request::HoldAll { applied, reports: true };
         if id == self.member.id {
-            self.hold_all().await
-        } else if self.member.understands(id, &request) {
-            self.order_with_reports(node, &request).await
-        } else if self
-            .member
-            .look_at(node)
-            .await
-            .is_some_and(|seen| seen.applied >= applied && seen.missing == 0)
-        {
-            Ok(())
-        } else {
-            Err(MemberError::NotReady("it is away, or still copies blobs"))
+            return self.hold_all().await;
+        }
+        if self.member.understands(id, &request) {
+            return self.execute_with_reports(node, &request).await;
+        }
+        // An earlier release cannot run the check, so its status has to do.
+        match self.member.status_of(node).await {
+            Some(seen) if seen.applied >= applied && seen.missing == 0 => Ok(()),
+            _ => Err(MemberError::NotReady("it is away, or still copies blobs")),
         }
     }
 
     /// Sends a request, and waits for as long as the node reports that its check goes on.
-    pub(crate) async fn order_with_reports(&self, node: &Node, request: &Request) -> Result<(), MemberError> {
+    pub(crate) async fn execute_with_reports(
+        &self,
+        node: &Node,
+        request: &Request,
+    ) -> Result<(), MemberError> {
         let job = self.member.runtime.job(REMOVAL_JOB);
         job.begin_step("blobs checked", None);
-        let silent = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no report within {SILENCE_MAX:?}"));
+        let timed_out =
+            |_| io::Error::new(io::ErrorKind::TimedOut, format!("no report within {SILENCE_MAX:?}"));
         let answer = async {
             let clock = &*self.member.runtime.clock;
             let mut stream = self.member.peers.connect(node).await?;
-            timeout(clock, SILENCE_MAX, message::send(&mut stream, request, &[])).await.map_err(silent)??;
+            timeout(clock, SILENCE_MAX, message::send(&mut stream, request, &[]))
+                .await
+                .map_err(timed_out)??;
             loop {
-                match timeout(clock, SILENCE_MAX, message::receive(&mut stream)).await.map_err(silent)??.0 {
+                let (answer, _) =
+                    timeout(clock, SILENCE_MAX, message::receive(&mut stream)).await.map_err(timed_out)??;
+                match answer {
                     Answer::Checking(done) => job.advance(done.saturating_sub(job.progress().done) as usize),
                     answer => return Ok::<_, io::Error>(answer),
                 }
@@ -163,12 +169,14 @@ impl BlobCopies {
         let count_needed =
             |failed: BTreeSet<_>| failed.iter().filter(|digest| self.is_needed(digest)).count();
         if linked.is_none() {
+            // No earlier check can be continued, so go through all blobs.
             let mut after = None;
             loop {
                 let page = self.check_page(after.as_ref()).await;
                 let page = page.ok_or(MemberError::NotReady("this node cannot list its blobs"))?;
                 job.advance(page.checked);
-                missing += count_needed(self.copy_all(page.missing.into_iter().collect(), Some(job)).await);
+                let failed = self.copy_all(page.missing.into_iter().collect(), Some(job)).await;
+                missing += count_needed(failed);
                 after = page.last;
                 if after.is_none() {
                     break;
@@ -176,7 +184,7 @@ impl BlobCopies {
             }
         }
         if missing == 0 {
-            let wanted = linked.into_iter().flatten().chain(self.damaged()).collect();
+            let wanted = linked.unwrap_or_default().into_iter().chain(self.damaged()).collect();
             missing = count_needed(self.copy_all(wanted, Some(job)).await);
         }
         if missing == 0 { Ok(index) } else { Err(MemberError::BlobsMissing(missing)) }

@@ -28,10 +28,10 @@ pub(crate) enum Following {
 
 /// What this member last heard from its cluster. Times are monotonic.
 #[derive(Default)]
-pub(crate) struct Contact(Mutex<Heard>);
+pub(crate) struct Contact(Mutex<State>);
 
 #[derive(Default)]
-struct Heard {
+struct State {
     /// When this node last had everything that a leader with a quorum had.
     agreed_at: Option<Duration>,
     /// Whether a leader with a quorum answered the last status request.
@@ -44,7 +44,7 @@ struct Heard {
 
 impl Contact {
     pub(crate) fn following(&self, now: Duration) -> Following {
-        let Heard { agreed_at, has_surveyed, .. } = *self.0.lock();
+        let State { agreed_at, has_surveyed, .. } = *self.0.lock();
         if has_surveyed && agreed_at.is_some_and(|at| now.saturating_sub(at) <= AGREED_WITHIN) {
             Following::Current
         } else if self.others_take_changes() {
@@ -69,14 +69,14 @@ impl Contact {
     }
 
     /// Records whether a leader with a quorum has answered.
-    pub(crate) fn note_look(&self, sees_leader: bool) {
+    pub(crate) fn note_leader_answer(&self, sees_leader: bool) {
         self.0.lock().sees_leader = sees_leader;
     }
 
     /// Records whether another member takes changes, while this one does not.
     pub(crate) fn note_answers(&self, is_behind: bool) {
-        let mut heard = self.0.lock();
-        heard.surveys_behind = if is_behind { heard.surveys_behind + 1 } else { 0 };
+        let mut state = self.0.lock();
+        state.surveys_behind = if is_behind { state.surveys_behind + 1 } else { 0 };
     }
 
     /// Records that this member has acted on all answers to a survey.
@@ -98,7 +98,7 @@ mod tests {
         contact.note_surveyed();
         assert_eq!(contact.following(at(13)), Following::Current);
         assert_eq!(contact.following(at(14)), Following::NoQuorum);
-        contact.note_look(true);
+        contact.note_leader_answer(true);
         assert_eq!(contact.following(at(14)), Following::Behind);
     }
 

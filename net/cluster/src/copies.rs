@@ -65,9 +65,11 @@ pub(crate) async fn run(copies: Arc<BlobCopies>) {
     }
     let mut applied = member.replica.applied();
     let mut missing = BTreeSet::new();
+    // The last entry whose blobs are known; `None` starts a check of all files.
     let mut after = None;
     let mut check = None;
     while !member.stopping.is_requested() {
+        // Find the blobs that were linked since the last round.
         let view = member.replica.view();
         let until = view.index();
         match after.and_then(|after| linked_since(&view, after)) {
@@ -75,11 +77,13 @@ pub(crate) async fn run(copies: Arc<BlobCopies>) {
             // The events do not list all newly linked blobs, so check the files of all blobs.
             None => {
                 member.backlog.compared.store(0, Ordering::Relaxed);
-                check = (!has_no_blobs(&view)).then(|| file_check::begin(&copies));
+                check = if has_no_blobs(&view) { None } else { Some(file_check::begin(&copies)) };
             }
         }
         drop(view);
         after = Some(until);
+
+        // Copy them and the damaged blobs, and publish the progress.
         missing.extend(copies.damaged().into_iter().filter(|digest| copies.is_needed(digest)));
         member.backlog.missing.store(missing.len() as u64, Ordering::Relaxed);
         missing = copies.copy_all(missing, None).await;
@@ -89,10 +93,12 @@ pub(crate) async fn run(copies: Arc<BlobCopies>) {
         if check.is_none() {
             member.backlog.compared.store(until, Ordering::Relaxed);
         }
+
+        // Wait for more work.
         tokio::select! {
             () = member.stopping.requested() => {}
-            left = end_of(&mut check) => match left {
-                Some(left) => missing.extend(left),
+            result = end_of(&mut check) => match result {
+                Some(uncopied) => missing.extend(uncopied),
                 None => after = None,
             },
             _ = applied.changed() => {}
@@ -104,9 +110,9 @@ pub(crate) async fn run(copies: Arc<BlobCopies>) {
 /// Waits for a check, if there is one, and removes it. `None` if it has ended without a result.
 async fn end_of(check: &mut Option<FileCheck>) -> Option<BTreeSet<Digest>> {
     let Some(running) = check.as_mut() else { return std::future::pending().await };
-    let left = running.await.ok();
+    let uncopied = running.await.ok();
     *check = None;
-    left
+    uncopied
 }
 
 /// The blobs that were linked into a repository after the entry `after`; `None` if that is no longer known.
@@ -141,12 +147,8 @@ impl BlobCopies {
 
     /// The blobs whose files are damaged here, and those that no member could give.
     pub(crate) fn damaged(&self) -> BTreeSet<Digest> {
-        self.member
-            .content
-            .get()
-            .into_iter()
-            .flat_map(|content| content.registry.stored().damaged_blobs())
-            .collect()
+        let Some(content) = self.member.content.get() else { return BTreeSet::new() };
+        content.registry.stored().damaged_blobs().into_iter().collect()
     }
 
     /// Whether a manifest may reference a blob.
@@ -174,14 +176,14 @@ impl BlobCopies {
     pub(crate) async fn copy_all(&self, wanted: BTreeSet<Digest>, job: Option<&Job>) -> BTreeSet<Digest> {
         let copying: Vec<_> = wanted.into_iter().map(|digest| self.try_copy(digest).boxed()).collect();
         let mut copying = stream::iter(copying).buffer_unordered(AT_ONCE);
-        let mut left = BTreeSet::new();
+        let mut uncopied = BTreeSet::new();
         while let Some(failed) = copying.next().await {
-            left.extend(failed);
+            uncopied.extend(failed);
             if let Some(job) = job {
                 job.advance(0);
             }
         }
-        left
+        uncopied
     }
 
     /// Copies a blob; returns its digest if the copy must be retried later.
@@ -245,7 +247,9 @@ impl BlobCopies {
             let view = self.member.replica.view();
             let mut linked = Vec::new();
             for digest in &blobs {
-                linked.extend(view.blob(&put.repository, digest)?.map(|_| (*digest).clone()));
+                if view.blob(&put.repository, digest)?.is_some() {
+                    linked.push((*digest).clone());
+                }
             }
             Ok(linked)
         };
@@ -254,10 +258,10 @@ impl BlobCopies {
             return Ok(found);
         }
         // Catch up and look again: the remaining blobs may have been pushed through another member a moment ago.
-        let latest =
-            self.member.look_at_all(&self.member.members()).await.values().map(|seen| seen.applied).max();
+        let statuses = self.member.statuses_of(&self.member.members()).await;
+        let latest = statuses.into_values().map(|seen| seen.applied).max();
         self.member
-            .reach(latest.unwrap_or(0), APPLIED_WITHIN)
+            .wait_applied(latest.unwrap_or(0), APPLIED_WITHIN)
             .await
             .map_err(|error| LedgerError::Unavailable(error.to_string()))?;
         linked()
@@ -270,10 +274,10 @@ impl BlobCopies {
             return Ok(());
         }
         let members = self.member.members();
-        let held = if self.acknowledge == Acknowledge::Local
+        let is_own_copy_enough = self.acknowledge == Acknowledge::Local
             || digests.iter().all(|digest| self.shares(digest))
-            || members.is_quorum(&BTreeSet::from([self.member.id]))
-        {
+            || members.is_quorum(&BTreeSet::from([self.member.id]));
+        let is_held = if is_own_copy_enough {
             match self.hold(&put.repository, &digests).await {
                 Err(error) if error.is_disk_full() => return Err(LedgerError::Full),
                 held => held.is_ok(),
@@ -281,7 +285,7 @@ impl BlobCopies {
         } else {
             self.quorum_holds(&members, &put.repository, &digests).await?
         };
-        if held {
+        if is_held {
             return Ok(());
         }
         self.member.check()?;
@@ -315,30 +319,30 @@ impl BlobCopies {
                     if self.confirms(*id, node, digests, applied).await {
                         return Held::Yes;
                     }
-                    self.holds((*id != self.member.id).then_some(node), repository, digests, applied, until)
-                        .await
+                    let remote = if *id == self.member.id { None } else { Some(node) };
+                    self.copy_to(remote, repository, digests, applied, until).await
                 };
                 holding.push(holds.map(move |held| (*id, node, held)).boxed());
             }
         }
         let mut holders = BTreeSet::new();
-        let mut full = Vec::new();
+        let mut full_members = Vec::new();
         while let Some((id, node, held)) = holding.next().await {
             match held {
                 Held::Yes => drop(holders.insert(id)),
-                Held::DiskFull => full.push(node.name.clone()),
+                Held::DiskFull => full_members.push(node.name.clone()),
                 Held::No => {}
             }
             if members.is_quorum(&holders) {
                 return Ok(true);
             }
         }
-        full.sort();
-        if full.is_empty() { Ok(false) } else { Err(LedgerError::MembersFull(full)) }
+        full_members.sort();
+        if full_members.is_empty() { Ok(false) } else { Err(LedgerError::MembersFull(full_members)) }
     }
 
     /// Makes `node` copy the blobs, and retries up to the time `until`. `None` stands for this node.
-    async fn holds(
+    async fn copy_to(
         &self,
         node: Option<&Node>,
         repository: &RepositoryName,
@@ -349,8 +353,8 @@ impl BlobCopies {
         let clock = &*self.member.runtime.clock;
         for digests in digests.chunks(HELD_AT_ONCE) {
             loop {
-                let left = until.saturating_sub(clock.monotonic());
-                if left.is_zero() || self.member.check().is_err() {
+                let time_left = until.saturating_sub(clock.monotonic());
+                if time_left.is_zero() || self.member.check().is_err() {
                     return Held::No;
                 }
                 let held = match node {
@@ -358,7 +362,7 @@ impl BlobCopies {
                     Some(node) => {
                         let repository = repository.to_string();
                         let request = Request::Hold { repository, digests: digests.to_vec(), applied };
-                        self.member.peers.order(node, &request, left).await
+                        self.member.peers.execute_on(node, &request, time_left).await
                     }
                 };
                 match held {

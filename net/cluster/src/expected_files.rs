@@ -17,9 +17,14 @@ impl ExpectedFiles {
     /// Takes the next record of [`RaftLog::append_local`](crate::log::RaftLog::append_local).
     pub(crate) fn replay(&mut self, bytes: &[u8]) {
         // Skip a record of a later release that cannot be decoded. At worst, an unneeded file stays.
-        match record::decode(0, bytes).map(|entry| (entry.command, entry.time_ms)) {
-            Ok((Command::ExpectBlob { digest }, time_ms)) => drop(self.0.insert(digest, time_ms)),
-            Ok((Command::ForgetBlob { digest }, _)) => drop(self.0.remove(&digest)),
+        let Ok(entry) = record::decode(0, bytes) else { return };
+        match entry.command {
+            Command::ExpectBlob { digest } => {
+                self.0.insert(digest, entry.time_ms);
+            }
+            Command::ForgetBlob { digest } => {
+                self.0.remove(&digest);
+            }
             _ => {}
         }
     }

@@ -18,9 +18,16 @@ pub(crate) struct Filling {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Goal {
     /// The last entries of the ledger and of the volumes when this member first followed the cluster.
-    pub(crate) entries: Option<(u64, u64)>,
+    pub(crate) entries: Option<LastEntries>,
     /// The fewest files that another member lacks; 0 unless all have answered.
     pub(crate) lacked_by_all: u64,
+}
+
+/// The numbers of the last applied entries in the two raft groups. Ordered by the ledger first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LastEntries {
+    pub(crate) ledger: u64,
+    pub(crate) volumes: u64,
 }
 
 impl Filling {
@@ -34,7 +41,8 @@ impl Filling {
         let missing = answers.iter().map(|seen| seen.as_ref().map_or(0, |seen| seen.missing));
         goal.lacked_by_all = missing.min().unwrap_or(u64::MAX);
         let current = answers.iter().flatten().filter(|seen| seen.writable);
-        let latest = current.map(|seen| (seen.applied, seen.volumes_applied)).max();
+        let latest =
+            current.map(|seen| LastEntries { ledger: seen.applied, volumes: seen.volumes_applied }).max();
         goal.entries = goal.entries.or(latest);
     }
 }

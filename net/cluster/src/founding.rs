@@ -21,7 +21,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// How often the founders are asked, and how often the log says who is missing.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-const SAY_EVERY: Duration = Duration::from_secs(30);
+const LOG_EVERY: Duration = Duration::from_secs(30);
 
 /// What is to be done after all founders were asked.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,23 +35,23 @@ enum Step {
     /// Several founders have images.
     Conflict,
     /// This node is none of the founders.
-    Stranger,
+    NotFounder,
 }
 
-/// Decides from the answers of the founders, in the order of the configuration. `own` is the number of this node.
-fn decide(answers: &[Option<Greeting>], own: Option<usize>) -> Step {
+/// Decides from the answers of the founders, in the order of the configuration. `own_number` is the number of this node.
+fn decide(answers: &[Option<Greeting>], own_number: Option<usize>) -> Step {
     if let Some(member) = answers.iter().position(|answer| answer.is_some_and(|greeting| greeting.joined)) {
         return Step::Join(member);
     }
     let Some(answers) = answers.iter().copied().collect::<Option<Vec<_>>>() else { return Step::Wait };
-    let Some(own) = own else { return Step::Stranger };
+    let Some(own_number) = own_number else { return Step::NotFounder };
     let mut with_images = answers.iter().enumerate().filter(|(_, greeting)| greeting.has_images);
-    let first = with_images.next().map_or(0, |(number, _)| number);
-    match with_images.next() {
-        Some(_) => Step::Conflict,
-        None if first == own => Step::Begin,
-        None => Step::Wait,
+    // The founder with images begins the cluster, or else the first founder.
+    let beginner = with_images.next().map_or(0, |(number, _)| number);
+    if with_images.next().is_some() {
+        return Step::Conflict;
     }
+    if beginner == own_number { Step::Begin } else { Step::Wait }
 }
 
 impl Cluster {
@@ -63,7 +63,7 @@ impl Cluster {
             let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
             let own_key = identity.key().id();
             let clock = self.runtime.clock.clone();
-            let mut say_at = clock.monotonic() + SAY_EVERY;
+            let mut next_log_at = clock.monotonic() + LOG_EVERY;
             while !self.is_joined() {
                 let asked =
                     self.while_greeting(&channel, self.ask_founders(&channel, own_key, &token)).await?;
@@ -82,11 +82,11 @@ impl Cluster {
                         }
                     }
                     Ok(Step::Conflict) => return Err(ClusterError::SeveralWithImages),
-                    Ok(Step::Stranger) => return Err(ClusterError::NoFounder),
+                    Ok(Step::NotFounder) => return Err(ClusterError::NoFounder),
                     Ok(Step::Wait) => {}
                     Err(missing) => {
-                        if clock.monotonic() > say_at {
-                            say_at = clock.monotonic() + SAY_EVERY;
+                        if clock.monotonic() > next_log_at {
+                            next_log_at = clock.monotonic() + LOG_EVERY;
                             tracing::info!(?missing, "waiting for the other founders of the cluster");
                         }
                     }
@@ -104,8 +104,8 @@ impl Cluster {
     ) -> Result<T, ClusterError> {
         let clock = &*self.runtime.clock;
         let listeners = bind(&*self.runtime.network, &self.settings.listen)?;
-        let greeting =
-            Greeting { joined: false, has_images: !is_empty(&self.ledger().view()?)? || self.has_volumes() };
+        let has_images = !is_empty(&self.ledger().view()?)? || self.has_volumes();
+        let greeting = Greeting { joined: false, has_images };
         let answering: Vec<_> =
             listeners.iter().map(|listener| greet(clock, channel, &**listener, greeting).boxed()).collect();
         tokio::select! {
@@ -123,17 +123,22 @@ impl Cluster {
         token: &Token,
     ) -> Result<Step, Vec<String>> {
         let clock = &*self.runtime.clock;
-        let until = clock.monotonic() + SAY_EVERY;
+        let until = clock.monotonic() + LOG_EVERY;
         loop {
-            let ask = async |address: &String| {
-                timeout(clock, ANSWER_MAX, ask(&*self.runtime.network, channel, address)).await.ok()?.ok()
+            let ask_in_time = async |address: &String| {
+                let asking = ask(&*self.runtime.network, channel, address);
+                match timeout(clock, ANSWER_MAX, asking).await {
+                    Ok(Ok(answer)) => Some(answer),
+                    Ok(Err(_)) | Err(_) => None,
+                }
             };
-            let answers: Vec<_> = token.addresses.iter().map(|address| ask(address).boxed()).collect();
+            let answers: Vec<_> =
+                token.addresses.iter().map(|address| ask_in_time(address).boxed()).collect();
             let answers = join_all(answers).await;
-            let own = answers.iter().position(|answer| answer.is_some_and(|(key, _)| key == own_key));
+            let own_number = answers.iter().position(|answer| answer.is_some_and(|(key, _)| key == own_key));
             let greetings: Vec<_> =
                 answers.iter().map(|answer| answer.map(|(_, greeting)| greeting)).collect();
-            match decide(&greetings, own) {
+            match decide(&greetings, own_number) {
                 Step::Wait => {}
                 step => return Ok(step),
             }
@@ -146,6 +151,7 @@ impl Cluster {
     }
 }
 
+/// Asks the founder at `address` for its key and its greeting.
 async fn ask(
     network: &dyn Network,
     channel: &SecureChannel,
@@ -154,7 +160,8 @@ async fn ask(
     let socket = network.connect(address).await?;
     let (key, mut stream) = channel.connect(socket).await?;
     message::send(&mut stream, &Request::Greet, &[]).await?;
-    match message::receive(&mut stream).await?.0 {
+    let (answer, _) = message::receive(&mut stream).await?;
+    match answer {
         Answer::Greeting(greeting) => Ok((key, greeting)),
         _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected response")),
     }
@@ -191,7 +198,7 @@ mod tests {
         let empty = Some(Greeting { joined: false, has_images: false });
         let full = Some(Greeting { joined: false, has_images: true });
         let member = Some(Greeting { joined: true, has_images: true });
-        for (answers, own, expected) in [
+        for (answers, own_number, expected) in [
             ([empty, empty, empty], Some(0), Step::Begin),
             ([empty, empty, empty], Some(1), Step::Wait),
             ([empty, empty, None], Some(0), Step::Wait),
@@ -199,10 +206,10 @@ mod tests {
             ([empty, empty, full], Some(2), Step::Begin),
             ([full, empty, full], Some(1), Step::Conflict),
             ([empty, member, None], Some(0), Step::Join(1)),
-            ([empty, empty, empty], None, Step::Stranger),
+            ([empty, empty, empty], None, Step::NotFounder),
             ([empty, None, empty], None, Step::Wait),
         ] {
-            assert_eq!(decide(&answers, own), expected, "{answers:?} {own:?}");
+            assert_eq!(decide(&answers, own_number), expected, "{answers:?} {own_number:?}");
         }
     }
 }

@@ -33,8 +33,10 @@ const RECEIVED: &str = "received.json";
 /// The durable bytes of the snapshot `id`. Without a readable record, the transfer begins again.
 fn received(disk: &dyn Disk, directory: &Path, id: u64) -> u64 {
     let bytes = read_file(disk, &directory.join(RECEIVED), 1024).unwrap_or_default();
-    let saved = from_json::<Transfer>(&bytes, "progress of a snapshot").ok();
-    saved.filter(|saved| saved.id == id).map_or(0, |saved| saved.offset)
+    match from_json::<Transfer>(&bytes, "progress of a snapshot") {
+        Ok(saved) if saved.id == id => saved.offset,
+        _ => 0,
+    }
 }
 
 /// Opens the file of the snapshot `index`, and removes earlier attempts unless it resumes one.
@@ -63,7 +65,7 @@ impl Responder {
     /// Answers [`Request::Received`](crate::message::Request::Received).
     pub(crate) async fn received(&self, id: u64) -> io::Result<u64> {
         // Wait for the interrupted attempt, which saves its progress when it ends.
-        let _alone = self.installing.lock().await;
+        let _guard = self.installing.lock().await;
         self.in_snapshots(move |disk, directory| Ok(received(disk, directory, id))).await
     }
 
@@ -77,7 +79,7 @@ impl Responder {
         reports: bool,
         transfer: Option<Transfer>,
     ) -> io::Result<Vote> {
-        let _alone = self.installing.lock().await;
+        let _guard = self.installing.lock().await;
         let index = progress.applied.map_or(0, |position| position.index);
         let file = self.in_snapshots(move |disk, directory| open(disk, directory, index, transfer)).await?;
         self.receive(stream, file, bytes, transfer).await?;
@@ -103,6 +105,7 @@ impl Responder {
         Ok(answer.map_err(io::Error::other)?.vote)
     }
 
+    /// Writes the snapshot, `bytes` long, from `stream` to `file`. With a `transfer`, saves the progress for a resume.
     async fn receive(
         &self,
         stream: &mut PeerStream,
@@ -112,23 +115,25 @@ impl Responder {
     ) -> io::Result<()> {
         let mut offset = transfer.map_or(0, |transfer| transfer.offset);
         let job = self.member.runtime.job(Replica::INSTALL_JOB);
-        let mut saved = offset;
+        let mut saved_offset = offset;
         job.begin_step("bytes received", Some(bytes));
         job.advance(usize::try_from(offset).unwrap_or(usize::MAX));
         while offset < bytes {
             let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(PIECE_BYTES);
             let mut piece = vec![0; length];
             let read = timeout(&*self.member.runtime.clock, STALL_MAX, stream.read_exact(&mut piece)).await;
-            let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "receiving the snapshot timed out"));
-            let read = read.unwrap_or_else(late);
+            let timed_out =
+                |_| Err(io::Error::new(io::ErrorKind::TimedOut, "receiving the snapshot timed out"));
+            let read = read.unwrap_or_else(timed_out);
             if read.is_ok() {
                 let file = file.clone();
                 self.in_snapshots(move |_, _| write_all_at(&*file, &piece, offset)).await?;
                 offset += length as u64;
                 job.advance(length);
             }
+            let is_last_piece = read.is_err() || offset == bytes;
             if let Some(Transfer { id, .. }) = transfer
-                && (read.is_err() || offset == bytes || offset - saved >= SAVED_EVERY)
+                && (is_last_piece || offset - saved_offset >= SAVED_EVERY)
             {
                 let file = file.clone();
                 let record = to_json(&Transfer { id, offset });
@@ -137,7 +142,7 @@ impl Responder {
                     write_file_durable(disk, &directory.join(RECEIVED), &record, false)
                 };
                 self.in_snapshots(save).await?;
-                saved = offset;
+                saved_offset = offset;
             }
             read?;
         }

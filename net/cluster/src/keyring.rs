@@ -17,7 +17,7 @@ use crate::peers::{Dial, SecureDial};
 /// A callback that gets the key for login tokens whenever it changes; `None` outside a cluster.
 pub(crate) type OnLoginKey = Arc<OnceLock<Box<dyn Fn(Option<[u8; 32]>) + Send + Sync>>>;
 
-/// Receives the connections of guests.
+/// Receives the connections of guests: nodes that use the cluster without being members.
 pub(crate) type GuestQueue = Arc<OnceLock<mpsc::Sender<GuestStream>>>;
 
 /// An identity with a channel for each of its secrets.
@@ -32,6 +32,15 @@ impl Keys {
         let channels = channels.collect::<Result<_, _>>().map_err(io::Error::other)?;
         Ok(Arc::new(Self { identity, channels }))
     }
+}
+
+/// A connection that another node has opened.
+pub(crate) struct AcceptedNode {
+    /// The public key that the node has proved.
+    pub(crate) key: String,
+    /// The secret that it used in the handshake.
+    pub(crate) secret: Secret,
+    pub(crate) stream: PeerStream,
 }
 
 /// The identity of a running member.
@@ -76,33 +85,35 @@ impl Keyring {
     }
 
     pub(crate) fn accepts(&self, secret: &Secret) -> bool {
-        self.keys().identity.secrets().any(|own| own == secret)
+        self.keys().identity.secrets().any(|accepted| accepted == secret)
     }
 
-    /// Completes the handshake of another node; returns its key and the secret that it used. `None` for a guest,
-    /// whose connection goes to the HTTP server.
+    /// Completes the handshake of another node. `None` for a guest, whose connection goes to the HTTP server.
     pub(crate) async fn accept(
         &self,
         socket: PeerStream,
         from: SocketAddr,
-    ) -> io::Result<Option<(String, Secret, PeerStream)>> {
+    ) -> io::Result<Option<AcceptedNode>> {
         let keys = self.keys();
         let address = Some(from.ip());
-        let (number, key, stream) = match SecureChannel::accept_any(&keys.channels, socket, address).await? {
-            Accepted::Member(number, key, stream) => (number, key, stream),
-            Accepted::Guest(guest) => {
-                // With a full queue, the guest tries another member.
-                let _ = self.guests.get().map(|guests| guests.try_send(guest).is_ok());
-                return Ok(None);
-            }
-        };
-        let secret = keys.identity.secrets().nth(number).expect("each channel has a secret");
-        Ok(Some((key.to_string(), secret.clone(), stream)))
+        let (channel_index, key, stream) =
+            match SecureChannel::accept_any(&keys.channels, socket, address).await? {
+                Accepted::Member(channel_index, key, stream) => (channel_index, key, stream),
+                Accepted::Guest(guest) => {
+                    // With a full queue, the guest tries another member.
+                    if let Some(guests) = self.guests.get() {
+                        let _ = guests.try_send(guest);
+                    }
+                    return Ok(None);
+                }
+            };
+        let secret = keys.identity.secrets().nth(channel_index).expect("each channel has a secret");
+        Ok(Some(AcceptedNode { key: key.to_string(), secret: secret.clone(), stream }))
     }
 
     /// Changes the identity, on the disk first.
     pub(crate) async fn change(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
-        let _alone = self.changing.lock().await;
+        let _guard = self.changing.lock().await;
         let mut identity = self.identity();
         change(&mut identity);
         let keys = Keys::new(identity.clone())?;
@@ -118,8 +129,8 @@ impl Keyring {
     /// Passes the key for login tokens to the callback. The key is derived from the secret, so all members have it, and
     /// a rotation takes it from the nodes that have left.
     pub(crate) fn publish_login_key(&self) {
-        if let Some(tell) = self.on_login_key.get() {
-            tell(Some(self.keys().identity.token.secret.derive("cluster login tokens")));
+        if let Some(callback) = self.on_login_key.get() {
+            callback(Some(self.keys().identity.token.secret.derive("cluster login tokens")));
         }
     }
 

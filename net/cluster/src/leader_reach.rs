@@ -28,24 +28,28 @@ struct State {
 }
 
 impl LeaderReach {
-    /// Takes the answers of the other members to the survey of the member `own`.
+    /// Takes the answers of the other members to the survey of the member `own_id`.
     pub(crate) fn on_survey(
         &self,
-        own: u64,
+        own_id: u64,
         leader: Option<u64>,
         members: &Members,
         answers: &BTreeMap<u64, &Seen>,
     ) {
-        let reached = BTreeSet::from_iter(answers.keys().copied().chain([own]));
+        let reached = BTreeSet::from_iter(answers.keys().copied().chain([own_id]));
         let missed = leader.filter(|id| !reached.contains(id) && members.is_quorum(&reached));
         let mut state = self.0.lock();
-        let before = state.missed.filter(|(id, _)| Some(*id) == missed).map_or(0, |(_, count)| count);
-        state.missed = missed.map(|id| (id, before.saturating_add(1)));
-        state.is_missed = answers.values().any(|seen| seen.unreachable_leader == Some(own));
+        let missed_before = match state.missed {
+            Some((id, count)) if Some(id) == missed => count,
+            _ => 0,
+        };
+        state.missed = missed.map(|id| (id, missed_before.saturating_add(1)));
+        state.is_missed = answers.values().any(|seen| seen.unreachable_leader == Some(own_id));
     }
 
     pub(crate) fn unreachable_leader(&self) -> Option<u64> {
-        self.0.lock().missed.filter(|(_, count)| *count >= MISSED_SURVEYS).map(|(id, _)| id)
+        let (leader, missed_surveys) = self.0.lock().missed?;
+        (missed_surveys >= MISSED_SURVEYS).then_some(leader)
     }
 
     /// Whether this leader should step down now. If so, records the step-down as done.

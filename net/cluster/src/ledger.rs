@@ -72,7 +72,7 @@ impl Ledger for RaftLedger {
         match self.member().replica.check() {
             // Report a failure of the tables first: it needs a restart, which the loss of the quorum must not hide.
             Err(failure @ LedgerError::Failed(_)) => Err(failure),
-            own => self.member().check().and(own),
+            of_tables => self.member().check().and(of_tables),
         }
     }
 

@@ -52,11 +52,11 @@ pub(crate) async fn run(member: Arc<Member>, listener: Box<dyn Listener>) {
 }
 
 async fn serve(member: &Member, socket: PeerStream, from: SocketAddr) -> io::Result<()> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
     let accepted =
         timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket, from));
-    let Some((key, secret, stream)) = accepted.await.map_err(late)?? else { return Ok(()) };
-    answer_all(member, &key, &secret, stream).await
+    let Some(node) = accepted.await.map_err(timed_out)?? else { return Ok(()) };
+    answer_all(member, &node.key, &node.secret, node.stream).await
 }
 
 /// Answers the node with `key` until it closes the connection, or the secret of its handshake is replaced.
@@ -85,12 +85,8 @@ pub(crate) async fn answer_all(
                 member.copies.serve_upload(&mut stream, UploadRequest::Cancel { id }).await?
             }
             Request::LayerPart(request) => {
-                message::send(
-                    &mut stream,
-                    &Answer::Done,
-                    &Box::pin(member.copies.answer_layer_part(&request)).await,
-                )
-                .await?;
+                let parts = Box::pin(member.copies.answer_layer_part(&request)).await;
+                message::send(&mut stream, &Answer::Done, &parts).await?;
             }
             Request::Volumes(request) => {
                 let answered = Box::pin(member.volume_raft.answer_volumes(request, parts)).await;

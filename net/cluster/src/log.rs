@@ -74,8 +74,7 @@ enum Mark {
 #[derive(Clone)]
 pub(crate) struct RaftLog {
     state: Arc<Mutex<State>>,
-    /// Whether the journal has old segments.
-    is_long: Arc<AtomicBool>,
+    has_old_segments: Arc<AtomicBool>,
     queue: mpsc::Sender<Write>,
 }
 
@@ -90,22 +89,30 @@ pub(crate) struct State {
 
 struct Write {
     records: Vec<Vec<u8>>,
-    /// Whether these records restate the whole log, so that older records can be deleted.
-    complete: bool,
+    extent: Extent,
     done: Done,
 }
 
+/// How much of the log the records of a write describe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Changes,
+    /// They restate the whole log, so that older records can be deleted.
+    WholeLog,
+}
+
+/// Who is notified when a write is durable.
 enum Done {
     Flushed(IOFlushed<Types>),
-    Told(oneshot::Sender<io::Result<()>>),
+    Caller(oneshot::Sender<io::Result<()>>),
 }
 
 impl Done {
-    fn tell(self, result: io::Result<()>) {
+    fn notify(self, result: io::Result<()>) {
         match self {
             Self::Flushed(flushed) => flushed.io_completed(result),
             // The caller may be gone.
-            Self::Told(told) => drop(told.send(result)),
+            Self::Caller(caller) => drop(caller.send(result)),
         }
     }
 }
@@ -115,7 +122,7 @@ impl State {
     pub(crate) fn replay(&mut self, record: &[u8], visit: &mut dyn FnMut(&[u8])) -> Result<(), LogError> {
         match record.split_first() {
             Some((&ENTRY, entry)) => self.insert(decode_entry(&Bytes::copy_from_slice(entry))?),
-            Some((&MARK, mark)) => self.redo(from_json(mark, "record")?),
+            Some((&MARK, mark)) => self.apply_mark(from_json(mark, "record")?),
             Some((&LOCAL, local)) => visit(local),
             _ => return Err(FormatError("record").into()),
         }
@@ -129,7 +136,7 @@ impl State {
         }
     }
 
-    fn redo(&mut self, mark: Mark) {
+    fn apply_mark(&mut self, mark: Mark) {
         match mark {
             Mark::Vote(ballot) => self.vote = Some(ballot.into()),
             Mark::TruncateFrom(index) => {
@@ -204,23 +211,23 @@ impl RaftLog {
             first - 1,
             &mut |_, record: &[u8]| state.replay(record, visit),
         )?;
-        let is_long = Arc::new(AtomicBool::new(journal.segment_count() > 1));
+        let has_old_segments = Arc::new(AtomicBool::new(journal.segment_count() > 1));
         let (queue, writes) = mpsc::channel(QUEUE_MAX);
         let writer = Writer {
             runtime: runtime.clone(),
             journal: Arc::new(Mutex::new(journal)),
-            is_long: is_long.clone(),
+            has_old_segments: has_old_segments.clone(),
             checkpoint: Arc::new(checkpoint),
         };
         runtime.spawn("raft-log", writer.run(writes));
-        Ok(Self { state: Arc::new(Mutex::new(state)), is_long, queue })
+        Ok(Self { state: Arc::new(Mutex::new(state)), has_old_segments, queue })
     }
 
     /// Durably appends a record that concerns only this node and is not replicated.
     pub(crate) async fn append_local(&self, record: &[u8]) -> io::Result<()> {
         let mut bytes = vec![LOCAL];
         bytes.extend_from_slice(record);
-        self.durable(vec![bytes], false).await
+        self.write_durable(vec![bytes], Extent::Changes).await
     }
 
     /// The last entry.
@@ -238,7 +245,7 @@ impl RaftLog {
         let vote = Mark::Vote(Vote { leader_id, committed: false }.into());
         let log_id = LogId { leader_id, index: last.index + 1 };
         let entry = RaftEntry { log_id, payload: EntryPayload::Membership(members.try_into()?) };
-        self.durable(vec![mark_record(&vote), entry_record(&entry)], false).await
+        self.write_durable(vec![mark_record(&vote), entry_record(&entry)], Extent::Changes).await
     }
 
     /// Bytes of the commands in memory.
@@ -246,9 +253,9 @@ impl RaftLog {
         self.state.lock().bytes
     }
 
-    async fn durable(&self, records: Vec<Vec<u8>>, complete: bool) -> io::Result<()> {
-        let (told, done) = oneshot::channel();
-        self.write(Write { records, complete, done: Done::Told(told) }).await?;
+    async fn write_durable(&self, records: Vec<Vec<u8>>, extent: Extent) -> io::Result<()> {
+        let (caller, done) = oneshot::channel();
+        self.write(Write { records, extent, done: Done::Caller(caller) }).await?;
         done.await.map_err(|_| ended())?
     }
 
@@ -265,38 +272,39 @@ fn ended() -> io::Error {
 struct Writer {
     runtime: Runtime,
     journal: Arc<Mutex<Journal>>,
-    is_long: Arc<AtomicBool>,
+    has_old_segments: Arc<AtomicBool>,
     checkpoint: Arc<dyn Fn() -> io::Result<()> + Send + Sync>,
 }
 
 impl Writer {
     async fn run(self, mut writes: mpsc::Receiver<Write>) {
         while let Some(first) = writes.recv().await {
+            // Merge the queued writes, so that they share one sync.
             let mut records = Vec::new();
             let mut waiting = Vec::new();
-            let mut complete_from = None;
+            let mut whole_log_from = None;
             let mut next = Some(first);
             while let Some(write) = next {
-                if write.complete {
-                    complete_from = Some(records.len() as u64);
+                if write.extent == Extent::WholeLog {
+                    whole_log_from = Some(records.len() as u64);
                 }
                 records.extend(write.records);
                 waiting.push(write.done);
                 next = if records.len() < FRAME_RECORDS_MAX { writes.try_recv().ok() } else { None };
             }
-            let result = self.write(records, complete_from).await;
+            let result = self.write(records, whole_log_from).await;
             for done in waiting {
-                done.tell(result.as_ref().copied().map_err(|error| io::Error::other(error.to_string())));
+                done.notify(result.as_ref().copied().map_err(|error| io::Error::other(error.to_string())));
             }
         }
     }
 
-    /// Appends records. The records from `complete_from` on restate the whole log, so the journal is trimmed before
+    /// Appends records. The records from `whole_log_from` on restate the whole log, so the journal is trimmed before
     /// them.
-    async fn write(&self, records: Vec<Vec<u8>>, complete_from: Option<u64>) -> io::Result<()> {
-        let first = self.journal.lock().newest() + 1;
+    async fn write(&self, records: Vec<Vec<u8>>, whole_log_from: Option<u64>) -> io::Result<()> {
+        let first_number = self.journal.lock().newest() + 1;
         self.append(records).await?;
-        if let Some(complete_from) = complete_from {
+        if let Some(whole_log_from) = whole_log_from {
             let journal = self.journal.clone();
             let checkpoint = self.checkpoint.clone();
             let shorten = move || {
@@ -307,12 +315,12 @@ impl Writer {
                 }
                 journal
                     .lock()
-                    .trim(first + complete_from)
+                    .trim(first_number + whole_log_from)
                     .map_err(|error| io::Error::other(error.to_string()))
             };
             self.runtime.blocking("raft-log-trim", shorten).await.map_err(io::Error::other)??;
         }
-        self.is_long.store(self.journal.lock().segment_count() > 1, Ordering::Relaxed);
+        self.has_old_segments.store(self.journal.lock().segment_count() > 1, Ordering::Relaxed);
         Ok(())
     }
 
@@ -410,7 +418,7 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.state.lock().vote = Some(*vote);
-        self.durable(vec![mark_record(&Mark::Vote((*vote).into()))], false).await
+        self.write_durable(vec![mark_record(&Mark::Vote((*vote).into()))], Extent::Changes).await
     }
 
     /// Only updates the memory. The index is written with the next entries, because a sync of its own would cost more
@@ -438,24 +446,25 @@ impl RaftLogStorage<Types> for RaftLog {
                 state.insert(entry);
             }
         }
-        self.write(Write { records, complete: false, done: Done::Flushed(callback) }).await
+        self.write(Write { records, extent: Extent::Changes, done: Done::Flushed(callback) }).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let mark = Mark::TruncateFrom(last.map_or(0, |id| id.index + 1));
-        self.state.lock().redo(mark);
-        self.durable(vec![mark_record(&mark)], false).await
+        self.state.lock().apply_mark(mark);
+        self.write_durable(vec![mark_record(&mark)], Extent::Changes).await
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
         let mark = Mark::Purge(id.into());
-        let is_long = self.is_long.load(Ordering::Relaxed);
+        let has_old_segments = self.has_old_segments.load(Ordering::Relaxed);
         let records = {
             let mut state = self.state.lock();
-            state.redo(mark);
+            state.apply_mark(mark);
             // What is left is written again, so that the old segments can go.
-            if is_long { state.restate() } else { vec![mark_record(&mark)] }
+            if has_old_segments { state.restate() } else { vec![mark_record(&mark)] }
         };
-        self.durable(records, is_long).await
+        let extent = if has_old_segments { Extent::WholeLog } else { Extent::Changes };
+        self.write_durable(records, extent).await
     }
 }

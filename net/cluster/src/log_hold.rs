@@ -39,14 +39,21 @@ pub(crate) struct LogHold(Mutex<State>);
 struct State {
     /// The number of snapshots that are being written, sent or installed.
     snapshots: usize,
+    /// The log is held until this time for a member that is behind.
     until: Duration,
     /// The last entry that each member had at the last review.
     matched: BTreeMap<u64, u64>,
     is_too_long: bool,
-    /// The snapshot of an interrupted transfer, and the time of the first review since.
-    interrupted: Option<(Arc<WrittenState>, Option<Duration>)>,
+    interrupted: Option<InterruptedTransfer>,
     /// The log may have lost the entries up to this one.
     cut: Option<LogId>,
+}
+
+/// A transfer that can be resumed.
+struct InterruptedTransfer {
+    snapshot: Arc<WrittenState>,
+    /// The time of the first review after the interruption.
+    since: Option<Duration>,
 }
 
 /// Holds the log while a snapshot is written, sent and installed.
@@ -64,13 +71,14 @@ impl LogHold {
 
     /// The snapshot whose transfer can be resumed.
     pub(crate) fn interrupted(&self) -> Option<Arc<WrittenState>> {
-        self.0.lock().interrupted.as_ref().map(|(snapshot, _)| snapshot.clone())
+        self.0.lock().interrupted.as_ref().map(|transfer| transfer.snapshot.clone())
     }
 
     /// Notes that the log loses the entries up to `last`, which makes earlier snapshots useless.
     pub(crate) fn note_cut(&self, last: Option<LogId>) {
         let mut state = self.0.lock();
-        (state.cut, state.interrupted) = (last, None);
+        state.cut = last;
+        state.interrupted = None;
     }
 
     /// Updates the hold from the last entry of each member and the size of the log. A member whose last entry is before
@@ -87,13 +95,20 @@ impl LogHold {
         if matched.iter().any(|(id, index)| *index < kept_from && has_advanced(id, *index)) {
             state.until = now + HELD_FOR;
         }
-        state.interrupted.take_if(|(_, since)| *since.get_or_insert(now) + RESUMED_WITHIN <= now);
-        (state.matched, state.is_too_long) = (matched, log_bytes > HELD_BYTES_MAX);
+        if let Some(transfer) = &mut state.interrupted {
+            let since = *transfer.since.get_or_insert(now);
+            if since + RESUMED_WITHIN <= now {
+                state.interrupted = None;
+            }
+        }
+        state.matched = matched;
+        state.is_too_long = log_bytes > HELD_BYTES_MAX;
     }
 
     pub(crate) fn is_held(&self, now: Duration) -> bool {
         let state = self.0.lock();
-        !state.is_too_long && (state.snapshots > 0 || state.interrupted.is_some() || now < state.until)
+        let is_needed = state.snapshots > 0 || state.interrupted.is_some() || now < state.until;
+        is_needed && !state.is_too_long
     }
 }
 
@@ -106,7 +121,7 @@ impl SnapshotHold<'_> {
     pub(crate) fn installed(mut self, now: Duration) {
         let sent = self.sending.take().map(|sent| sent.id);
         let mut state = self.hold.0.lock();
-        state.interrupted.take_if(|(snapshot, _)| Some(snapshot.id) == sent);
+        state.interrupted.take_if(|transfer| Some(transfer.snapshot.id) == sent);
         state.until = now + HELD_FOR;
     }
 }
@@ -115,9 +130,10 @@ impl Drop for SnapshotHold<'_> {
     fn drop(&mut self) {
         let mut state = self.hold.0.lock();
         state.snapshots -= 1;
-        if let Some(snapshot) = self.sending.take().filter(|snapshot| snapshot.meta.last_log_id >= state.cut)
+        if let Some(snapshot) = self.sending.take()
+            && snapshot.meta.last_log_id >= state.cut
         {
-            state.interrupted = Some((snapshot, None));
+            state.interrupted = Some(InterruptedTransfer { snapshot, since: None });
         }
     }
 }

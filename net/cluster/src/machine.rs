@@ -113,9 +113,10 @@ impl Machine {
         snapshots: PathBuf,
         tickets: Arc<Tickets>,
     ) -> io::Result<Self> {
-        let progress = replica.progress().map_err(failed)?;
-        let progress: AppliedLog =
-            progress.map(|row| from_json(&row, "progress in the tables")).transpose()?.unwrap_or_default();
+        let progress: AppliedLog = match replica.progress().map_err(failed)? {
+            Some(row) => from_json(&row, "progress in the tables")?,
+            None => AppliedLog::default(),
+        };
         let applied = progress.applied.map(LogId::from);
         let members = progress.membership()?;
         let term = watch::Sender::new(applied.map_or(0, |id| id.leader_id.term));
@@ -142,8 +143,9 @@ impl Machine {
         self.builder()
     }
 
-    fn reached(&mut self, applied: Option<LogId>, members: StoredMembership) {
-        (self.applied, self.members) = (applied, members);
+    fn set_applied(&mut self, applied: Option<LogId>, members: StoredMembership) {
+        self.applied = applied;
+        self.members = members;
         self.term.send_replace(applied.map_or(0, |id| id.leader_id.term));
     }
 
@@ -176,7 +178,7 @@ impl Machine {
         for responder in batch.into_iter().filter_map(|(_, responder)| responder) {
             responder.send(());
         }
-        self.reached(Some(last), members);
+        self.set_applied(Some(last), members);
         Ok(())
     }
 }
@@ -202,7 +204,10 @@ impl RaftStateMachine<Types> for Machine {
 
     /// The raft cuts its log after each snapshot, and asks again later if it gets none.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
-        (force || !self.log_hold.is_held(self.runtime.clock.monotonic())).then(|| self.builder_for_cut())
+        if !force && self.log_hold.is_held(self.runtime.clock.monotonic()) {
+            return None;
+        }
+        Some(self.builder_for_cut())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
@@ -234,7 +239,7 @@ impl RaftStateMachine<Types> for Machine {
         self.log_hold.note_cut(meta.last_log_id);
         // Fail the waiting proposals: it is unknown whether the snapshot contains their commands.
         self.tickets.give_up();
-        self.reached(meta.last_log_id, meta.last_membership.clone());
+        self.set_applied(meta.last_log_id, meta.last_membership.clone());
         Ok(())
     }
 
@@ -262,11 +267,11 @@ impl RaftSnapshotBuilder<Types> for Builder {
     /// Makes the state durable, after which the log may lose the entries up to it.
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, State>, io::Error> {
         let replica = self.replica.clone();
-        let keep = move || -> Result<(), LedgerError> {
+        let make_durable = move || -> Result<(), LedgerError> {
             replica.trim_events()?;
             replica.checkpoint()
         };
-        until_room(&self.runtime, "raft-snapshot", is_full, keep).await?;
+        until_room(&self.runtime, "raft-snapshot", is_full, make_durable).await?;
         Ok(self.snapshot())
     }
 }

@@ -21,7 +21,7 @@ use crate::leader_reach::LeaderReach;
 use crate::log::RaftLog;
 use crate::machine::{Machine, Raft, Tickets};
 use crate::membership::MemberChanges;
-use crate::network::Network;
+use crate::network::{LedgerSnapshots, Network};
 use crate::peers::Peers;
 use crate::profile::Profile;
 use crate::protection::Protection;
@@ -88,14 +88,17 @@ impl Member {
         } = parts;
         let roster = RosterFile::open(&runtime, &directory).await?;
         let election_floor = Arc::new(ElectionFloor::unknown());
-        let within = runtime.clone();
+
+        // Open the log, and restore the records of local files from it.
+        let log_runtime = runtime.clone();
         let tables = replica.clone();
-        let place = directory.join("log");
+        let log_directory = directory.join("log");
         let open = move || {
-            let durable = tables.clone();
-            let checkpoint = move || durable.checkpoint().map_err(io::Error::other);
+            let checkpoint_tables = tables.clone();
+            let checkpoint = move || checkpoint_tables.checkpoint().map_err(io::Error::other);
             let mut files = ExpectedFiles::default();
-            let log = RaftLog::open(&within, &place, &mut |record| files.replay(record), checkpoint);
+            let log =
+                RaftLog::open(&log_runtime, &log_directory, &mut |record| files.replay(record), checkpoint);
             if let Err(error) = files.restore(&tables) {
                 tracing::warn!(%error, "the list of this node's files is incomplete");
             }
@@ -103,6 +106,8 @@ impl Member {
         };
         let log = runtime.blocking("raft-open", open).await.map_err(io::Error::other)?;
         let log = log.map_err(io::Error::other)?;
+
+        // Start the raft.
         let tickets = Arc::new(Tickets::default());
         let snapshots = directory.join("snapshots");
         let machine = Machine::new(runtime.clone(), replica.clone(), snapshots.clone(), tickets.clone())?;
@@ -112,7 +117,11 @@ impl Member {
             runtime: runtime.clone(),
             peers: peers.clone(),
             election_floor: election_floor.clone(),
-            ledger: Some((replica.clone(), directory.join("outgoing"), log_hold.clone())),
+            ledger: Some(LedgerSnapshots {
+                replica: replica.clone(),
+                outgoing: directory.join("outgoing"),
+                log_hold: log_hold.clone(),
+            }),
         };
         let config = config().map_err(io::Error::other)?;
         let raft = Raft::new(id, config, network, log.clone(), machine).await.map_err(io::Error::other)?;
@@ -124,6 +133,8 @@ impl Member {
                 .await
                 .map_err(io::Error::other)?;
         }
+
+        // Build the components.
         let member = Arc::new(RaftMember {
             contact: Contact::default(),
             leader_reach: LeaderReach::default(),
@@ -186,6 +197,8 @@ impl Member {
             installing: tokio::sync::Mutex::default(),
             snapshots,
         });
+
+        // Start the background tasks.
         let runtime = &member.runtime;
         runtime.spawn("cluster majority", member.clone().watch_majority());
         runtime.spawn("cluster survey", survey.clone().keep_surveying());

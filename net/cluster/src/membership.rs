@@ -45,14 +45,17 @@ impl MemberChanges {
     pub(crate) async fn keep_membership(self: Arc<Self>) {
         let inviting = Node::at(self.member.keyring.identity().token.addresses);
         let mut attempt = 0;
-        let mut reported = false;
+        let mut has_logged_failure = false;
         while !self.member.stopping.is_requested() {
             let members = self.member.members();
             let is_known = members.is_voter(self.member.id)
                 && members.nodes.get(&self.member.id) == Some(&self.member.node);
-            let is_leaving = members.voters.len() > 1 && members.voters[0].contains(&self.member.id);
-            let done = if members.voters.len() > 1 && self.member.leads() {
-                let _alone = self.member.changing_members.lock().await;
+            // During a change there are two sets of voters: the old one, then the new one.
+            let is_changing = members.voters.len() > 1;
+            let is_leaving = is_changing && members.voters[0].contains(&self.member.id);
+            let done = if is_changing && self.member.leads() {
+                // An empty change completes the one that is under way.
+                let _guard = self.member.changing_members.lock().await;
                 self.change_members(ChangeMembers::AddVoterIds(BTreeSet::new())).await.map(drop)
             } else if is_known || is_leaving || self.member.exclusion().is_some() {
                 Ok(())
@@ -66,19 +69,17 @@ impl MemberChanges {
                     node: self.member.node.clone(),
                     returns: self.member.is_admitted(),
                 };
+                let contact = &contacts[attempt % contacts.len()];
                 attempt += 1;
-                self.member
-                    .peers
-                    .order(&contacts[(attempt - 1) % contacts.len()], &request, FORWARDED_MAX)
-                    .await
+                self.member.peers.execute_on(contact, &request, FORWARDED_MAX).await
             };
             match done {
-                Err(why) if !reported => {
+                Err(why) if !has_logged_failure => {
                     tracing::info!(%why, "the membership change is not committed yet; retrying");
-                    reported = true;
+                    has_logged_failure = true;
                 }
                 Err(why) => tracing::debug!(%why, "the membership change is not committed yet; retrying"),
-                Ok(()) => reported = false,
+                Ok(()) => has_logged_failure = false,
             }
             self.member.pause(ASK_EVERY).await;
         }
@@ -88,18 +89,20 @@ impl MemberChanges {
     pub(crate) fn check_joiner(&self, versions: Versions) -> Result<(), MemberError> {
         let has_volumes = self.volume_raft.has_volume_group()
             || self.member.volumes.engine().is_some_and(|engine| engine.has_volumes());
-        let is_older = versions.messages < Request::Volumes(VolumeRequest::Found).version()
-            || versions.volumes == 0
-                && self.member.volumes.engine().is_none_or(|engine| engine.writes_patches());
-        if has_volumes && is_older {
+        let knows_volumes = versions.messages >= Request::Volumes(VolumeRequest::Found).version();
+        let lacks_needed_patches = || {
+            versions.volumes == 0 && self.member.volumes.engine().is_none_or(|engine| engine.writes_patches())
+        };
+        let is_too_old = !knows_volumes || lacks_needed_patches();
+        if has_volumes && is_too_old {
             return Err(MemberError::NotAllowed(
                 "the cluster has volumes, which need a newer release: upgrade the node first",
             ));
         }
-        match versions.records >= self.member.roster.get().records_in_use {
-            true => Ok(()),
-            false => Err(MemberError::NotAllowed("the cluster runs a newer release: upgrade the node first")),
+        if versions.records < self.member.roster.get().records_in_use {
+            return Err(MemberError::NotAllowed("the cluster runs a newer release: upgrade the node first"));
         }
+        Ok(())
     }
 
     /// Makes a node a voter once it has the state of the cluster, or records its new addresses. A follower forwards the
@@ -108,7 +111,7 @@ impl MemberChanges {
         if !self.member.leads() {
             return self.member.ask_leader(&Request::Join { id, node, returns }).await;
         }
-        let _alone = self.member.changing_members.lock().await;
+        let _guard = self.member.changing_members.lock().await;
         let members = self.member.members();
         match members.nodes.get(&id) {
             None if returns => {
@@ -125,9 +128,11 @@ impl MemberChanges {
             }
             _ => {}
         }
+
+        // Add the node as a learner, which gets the log but does not vote. A voter only gets its new addresses.
         let seen = self
             .member
-            .look_at(&node)
+            .status_of(&node)
             .await
             .ok_or_else(|| MemberError::JoinerUnreachable(node.addresses.clone()))?;
         self.check_joiner(seen.versions())?;
@@ -142,23 +147,25 @@ impl MemberChanges {
         if !self.member.wait_until(CATCH_UP_MAX, || self.replicated_to(id) >= Some(index)).await {
             return Err(MemberError::NotReady("the node has not caught up with the cluster yet"));
         }
+
+        // Make it a voter.
         let members = self.member.members();
-        let running = self.member.look_at_all(&members).await;
+        let running = self.member.statuses_of(&members).await;
         if !running.contains_key(&id) {
             return Err(MemberError::JoinerUnreachable(node.addresses.clone()));
         }
         let mut voters = members.voters.last().cloned().unwrap_or_default();
         voters.insert(id);
-        for (old, known) in &members.nodes {
+        for (known_id, known) in &members.nodes {
             // The same machine has returned with an empty disk. Remove its old id, which has voted and must not come
             // back.
-            if known.addresses == node.addresses && !running.contains_key(old) {
+            if known.addresses == node.addresses && !running.contains_key(known_id) {
                 tracing::info!(
                     node = known.name,
                     "removing a member, because a new node has joined at its address"
                 );
-                if !voters.remove(old) {
-                    self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([*old]))).await?;
+                if !voters.remove(known_id) {
+                    self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([*known_id]))).await?;
                 }
             }
         }
@@ -198,28 +205,28 @@ impl MemberChanges {
             self.member.hand_over().await;
         }
         if id == self.member.id || !self.member.leads() {
-            return self
-                .copies
-                .order_with_reports(
-                    &self.member.other_leader()?,
-                    &Request::Remove { id, force, reports: true },
-                )
-                .await;
+            let leader = self.member.other_leader()?;
+            let request = Request::Remove { id, force, reports: true };
+            return self.copies.execute_with_reports(&leader, &request).await;
         }
-        let Some((_, checked)) = self.without(id).await? else { return Ok(()) };
+
+        let Some((_, checked)) = self.members_without(id).await? else { return Ok(()) };
         let began = self.member.runtime.clock.monotonic();
         if !force {
             // Check before taking the lock: this can take hours, and other membership changes must not wait for it.
             self.copies.check_complete(&checked).await?;
         }
-        let _alone = self.member.changing_members.lock().await;
+        let _guard = self.member.changing_members.lock().await;
         let is_voter = self.member.members().voters.iter().any(|voters| voters.contains(&id));
-        let Some((node, remaining)) = self.without(id).await? else { return Ok(()) };
-        if !force
-            && (remaining != checked || self.member.runtime.clock.monotonic().saturating_sub(began) > SLOW)
-        {
-            self.copies.check_complete(&remaining).await?;
+        let Some((node, remaining)) = self.members_without(id).await? else { return Ok(()) };
+        if !force {
+            let is_check_stale =
+                remaining != checked || self.member.runtime.clock.monotonic().saturating_sub(began) > SLOW;
+            if is_check_stale {
+                self.copies.check_complete(&remaining).await?;
+            }
         }
+
         self.volume_raft.remove_volume_member(id, force).boxed().await?;
         tracing::info!(node = node.name, "a node leaves the cluster");
         let ids = BTreeSet::from([id]);
@@ -227,19 +234,20 @@ impl MemberChanges {
             if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
         self.change_members(change).await?;
         // Ignore an error: a node that does not answer learns of its removal when it returns.
-        let _ = self.member.peers.order(&node, &Request::Leave, ANSWERED_WITHIN).await;
+        let _ = self.member.peers.execute_on(&node, &Request::Leave, ANSWERED_WITHIN).await;
         Ok(())
     }
 
     /// The node `id` and the membership without it; `None` if it is not a member. Fails if the remaining running
     /// members would be no quorum.
-    async fn without(&self, id: u64) -> Result<Option<(Node, Members)>, MemberError> {
+    async fn members_without(&self, id: u64) -> Result<Option<(Node, Members)>, MemberError> {
         let mut remaining = self.member.members();
         let Some(node) = remaining.nodes.remove(&id) else { return Ok(None) };
         for voters in &mut remaining.voters {
             voters.remove(&id);
         }
-        if !remaining.is_quorum(&self.member.look_at_all(&remaining).await.into_keys().collect()) {
+        let running: BTreeSet<u64> = self.member.statuses_of(&remaining).await.into_keys().collect();
+        if !remaining.is_quorum(&running) {
             return Err(MemberError::NotAllowed(
                 "the other members would have no quorum: first start or remove those that are unreachable",
             ));
@@ -251,7 +259,7 @@ impl MemberChanges {
 impl RaftMember {
     /// Passes a request on to the leader.
     pub(crate) async fn ask_leader(&self, request: &Request) -> Result<(), MemberError> {
-        self.peers.order(&self.other_leader()?, request, FORWARDED_MAX).await
+        self.peers.execute_on(&self.other_leader()?, request, FORWARDED_MAX).await
     }
 
     fn other_leader(&self) -> Result<Node, MemberError> {

@@ -265,7 +265,7 @@ pub(crate) enum Proposed {
     Unknown,
 }
 
-/// The status of a node.
+/// The status of a node: its answer to [`Request::Look`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seen {
     /// The leader that a majority follows, as far as the node knows.

@@ -33,7 +33,7 @@ impl std::fmt::Debug for ClusterCollector {
 impl Collector for ClusterCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let Some(member) = self.0.upgrade().and_then(|cluster| cluster.member()) else { return Ok(()) };
-        for (name, help, value) in figures(&member) {
+        for (name, help, value) in gauges(&member) {
             let gauge = gauge(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
@@ -52,7 +52,7 @@ impl Collector for ClusterCollector {
             sent.encode(encoder.encode_descriptor(name, help, None, sent.metric_type())?)?;
         }
         let lag = ByNode::default();
-        for (id, name, changes) in behind(&member) {
+        for Lag { id, name, changes } in lags(&member) {
             lag.get_or_create(&[("id", id.to_string()), ("node", name)]).set(to_i64(changes));
         }
         let help = "Changes that a node of the cluster still has to receive, as its leader sees it";
@@ -60,8 +60,9 @@ impl Collector for ClusterCollector {
     }
 }
 
-fn figures(member: &Member) -> [(&'static str, &'static str, u64); 8] {
-    let seen = member.look();
+/// The name, help text and value of each gauge.
+fn gauges(member: &Member) -> [(&'static str, &'static str, u64); 8] {
+    let seen = member.own_status();
     let problems = member.survey.problems().len();
     let metrics = member.raft.metrics();
     let raft = metrics.borrow_watched();
@@ -85,18 +86,27 @@ fn figures(member: &Member) -> [(&'static str, &'static str, u64); 8] {
     ]
 }
 
+/// How far another node is behind.
+struct Lag {
+    id: u64,
+    name: String,
+    changes: u64,
+}
+
 /// What each other node still has to receive. Only the leader knows.
-fn behind(member: &Member) -> Vec<(u64, String, u64)> {
+fn lags(member: &Member) -> Vec<Lag> {
     let nodes = member.members().nodes;
     let metrics = member.raft.metrics();
     let raft = metrics.borrow_watched();
     let last = raft.last_log_index.unwrap_or_default();
     let others = raft.replication.iter().flatten().filter(|(id, _)| **id != member.id);
-    let lag = others.filter_map(|(id, at)| {
-        let name = nodes.get(id)?.name.clone();
-        Some((*id, name, last.saturating_sub(at.map_or(0, |at| at.index))))
-    });
-    lag.collect()
+    let mut lags = Vec::new();
+    for (id, matched) in others {
+        let Some(node) = nodes.get(id) else { continue };
+        let received = matched.map_or(0, |entry| entry.index);
+        lags.push(Lag { id: *id, name: node.name.clone(), changes: last.saturating_sub(received) });
+    }
+    lags
 }
 
 fn gauge(value: u64) -> Gauge {

@@ -54,8 +54,17 @@ pub(crate) struct Network {
     pub(crate) runtime: Runtime,
     pub(crate) peers: Arc<Peers>,
     pub(crate) election_floor: Arc<ElectionFloor>,
-    /// The tables, where snapshots are written before they are sent, and the hold on the log. `None` for the raft of volumes.
-    pub(crate) ledger: Option<(Arc<Replica>, PathBuf, Arc<LogHold>)>,
+    /// `None` for the raft of volumes.
+    pub(crate) ledger: Option<LedgerSnapshots>,
+}
+
+/// What the raft of the ledger needs to send snapshots.
+#[derive(Clone)]
+pub(crate) struct LedgerSnapshots {
+    pub(crate) replica: Arc<Replica>,
+    /// The directory in which snapshots are written before they are sent.
+    pub(crate) outgoing: PathBuf,
+    pub(crate) log_hold: Arc<LogHold>,
 }
 
 /// The raft's connection to one node.
@@ -78,11 +87,11 @@ fn unreachable(error: impl Into<io::Error>) -> Unreachable<Types> {
     Unreachable::new(&AnyError::new(&error.into()))
 }
 
-fn nonsense() -> Unreachable<Types> {
+fn unexpected_response() -> Unreachable<Types> {
     unreachable(io::Error::new(io::ErrorKind::InvalidData, "the node sent an unexpected response"))
 }
 
-fn not_own() -> io::Error {
+fn foreign_snapshot() -> io::Error {
     io::Error::other("only a snapshot of this node can be sent")
 }
 
@@ -94,15 +103,13 @@ impl Link {
         limit: Duration,
     ) -> Result<Answer, Unreachable<Types>> {
         let clock = self.network.runtime.clock.clone();
-        let for_volumes = self
-            .network
-            .ledger
-            .is_none()
-            .then(|| Request::Volumes(VolumeRequest::Raft(request.clone().into())));
-        let request = for_volumes.as_ref().unwrap_or(request);
+        // The raft of volumes wraps its requests, so that the receiver can tell the two groups apart.
+        let is_for_volumes = self.network.ledger.is_none();
+        let wrapped = is_for_volumes.then(|| Request::Volumes(VolumeRequest::Raft(request.clone().into())));
+        let request = wrapped.as_ref().unwrap_or(request);
         let asked = async {
-            let kept = self.stream.get_mut().take();
-            let mut stream = match kept {
+            let idle_stream = self.stream.get_mut().take();
+            let mut stream = match idle_stream {
                 Some(stream) => stream,
                 None => self.network.peers.connect(&self.node).await?,
             };
@@ -113,10 +120,12 @@ impl Link {
                 answer => Ok(answer),
             }
         };
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
-        timeout(&*clock, limit, asked).await.map_err(late).and_then(|answer| answer).map_err(unreachable)
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
+        let answer = timeout(&*clock, limit, asked).await.map_err(timed_out).map_err(unreachable)?;
+        answer.map_err(unreachable)
     }
 
+    /// With `only_asked`, this is a pre-vote: the node only says whether it would grant its vote.
     async fn ask_for_vote(
         &mut self,
         request: VoteRequest<Types>,
@@ -133,7 +142,7 @@ impl Link {
             only_asked,
         };
         let Answer::Voted { vote, granted, last } = self.ask(&request, &[], ANSWER_MAX).await? else {
-            return Err(nonsense().into());
+            return Err(unexpected_response().into());
         };
         Ok(VoteResponse { vote: vote.into(), vote_granted: granted, last_log_id: last.map(Into::into) })
     }
@@ -146,7 +155,8 @@ impl Link {
         job: &Job,
     ) -> io::Result<WrittenState> {
         let runtime = &self.network.runtime;
-        let (replica, outgoing, _) = self.network.ledger.clone().ok_or_else(not_own)?;
+        let LedgerSnapshots { replica, outgoing, .. } =
+            self.network.ledger.clone().ok_or_else(foreign_snapshot)?;
         let mut id = [0; 8];
         runtime.entropy.fill(&mut id);
         let id = u64::from_le_bytes(id);
@@ -154,13 +164,13 @@ impl Link {
         let view = view.for_job(job);
         let write = move || -> io::Result<_> {
             // Use a directory for each transfer: two nodes may get the same state at the same time.
-            let place = outgoing.join(id.to_string());
-            let index = replica.write_snapshot(&view, &place).map_err(io::Error::other)?;
-            let path = snapshot::path_of(&place, index);
+            let directory = outgoing.join(id.to_string());
+            let index = replica.write_snapshot(&view, &directory).map_err(io::Error::other)?;
+            let path = snapshot::path_of(&directory, index);
             let file = disk.open(&path, OpenMode::Read)?;
             // Unlink the file now; it stays readable until it is closed.
             remove_durable(&*disk, &path)?;
-            disk.remove(&place)?;
+            disk.remove(&directory)?;
             Ok(WrittenState { id, meta, bytes: file.stat()?.size, file })
         };
         runtime.blocking("raft-send", write).await.map_err(io::Error::other)?
@@ -188,18 +198,22 @@ impl Link {
     /// Sends the state, or the part of it that an interrupted transfer has left.
     async fn send_state(&self, vote: Vote, snapshot: SnapshotOf<Types, State>) -> io::Result<Vote> {
         let runtime = &self.network.runtime;
-        let (_, _, log_hold) = self.network.ledger.as_ref().ok_or_else(not_own)?;
+        let LedgerSnapshots { log_hold, .. } = self.network.ledger.as_ref().ok_or_else(foreign_snapshot)?;
         // Check first that the member is reachable. Otherwise the state would be written again and again for a member
         // that is down.
         drop(self.network.peers.connect(&self.node).await?);
+
+        // Write the state to a file, unless an interrupted transfer has done that.
         let mut hold = log_hold.for_snapshot();
         let job = runtime.job("sending the state of the cluster");
         let (state, is_resumed) = match snapshot.snapshot {
             State::View(view) => (Arc::new(self.write_state(snapshot.meta, view, &job).await?), false),
             State::Written(state) => (state, true),
-            State::File(_) | State::Volumes(_) => return Err(not_own()),
+            State::File(_) | State::Volumes(_) => return Err(foreign_snapshot()),
         };
         hold.sending(state.clone());
+
+        // Send the bytes that the member lacks.
         let id = state.id;
         let file = &state.file;
         let bytes = state.bytes;
@@ -230,10 +244,12 @@ impl Link {
             job.advance(piece.len());
         }
         timeout(clock, STALL_MAX, stream.flush()).await.map_err(stalled)??;
+
+        // Wait until the member has installed it.
         loop {
-            let answer =
+            let (answer, _) =
                 timeout(clock, INSTALL_MAX, message::receive(&mut stream)).await.map_err(stalled)??;
-            match answer.0 {
+            match answer {
                 Answer::Installing => job.advance(0),
                 Answer::Installed { vote } => {
                     hold.installed(clock.monotonic());
@@ -255,16 +271,16 @@ impl RaftNetworkV2<Types> for Link {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let entries: Vec<Bytes> = request.entries.iter().map(|entry| encode_entry(entry).into()).collect();
-        let transfer =
-            Duration::from_secs((entries.iter().map(Bytes::len).sum::<usize>() / SLOWEST_RATE) as u64);
-        let limit = if entries.is_empty() { ANSWER_MAX } else { APPEND_MAX + transfer };
+        let bytes: usize = entries.iter().map(Bytes::len).sum();
+        let transfer_time = Duration::from_secs((bytes / SLOWEST_RATE) as u64);
+        let limit = if entries.is_empty() { ANSWER_MAX } else { APPEND_MAX + transfer_time };
         let request = Request::Append {
             vote: request.vote.into(),
             previous: request.prev_log_id.map(Into::into),
             committed: request.leader_commit.map(Into::into),
         };
         let Answer::Appended(appended) = self.ask(&request, &entries, limit).await? else {
-            return Err(nonsense().into());
+            return Err(unexpected_response().into());
         };
         Ok(match appended {
             Appended::All => AppendEntriesResponse::Success,
@@ -299,22 +315,11 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         if let State::Volumes(state) = snapshot.snapshot {
             let progress = AppliedLog::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
-            return match self
-                .ask(
-                    &Request::Install {
-                        vote: vote.into(),
-                        progress,
-                        bytes: 0,
-                        reports: false,
-                        transfer: None,
-                    },
-                    &[state],
-                    APPEND_MAX,
-                )
-                .await?
-            {
+            let request =
+                Request::Install { vote: vote.into(), progress, bytes: 0, reports: false, transfer: None };
+            return match self.ask(&request, &[state], APPEND_MAX).await? {
                 Answer::Installed { vote } => Ok(SnapshotResponse::new(vote.into())),
-                _ => Err(nonsense().into()),
+                _ => Err(unexpected_response().into()),
             };
         }
         tokio::select! {
@@ -341,7 +346,7 @@ impl RaftNetworkV2<Types> for Link {
         };
         match self.ask(&request, &[], ANSWER_MAX).await? {
             Answer::Done => Ok(Ok(())),
-            _ => Err(nonsense().into()),
+            _ => Err(unexpected_response().into()),
         }
     }
 }

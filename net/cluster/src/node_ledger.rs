@@ -37,7 +37,7 @@ impl std::fmt::Debug for NodeLedger {
 /// The right to replace the ledger. Changes wait until it is dropped.
 pub(crate) struct Switch<'a> {
     ledger: &'a NodeLedger,
-    _alone: RwLockWriteGuard<'a, ()>,
+    _guard: RwLockWriteGuard<'a, ()>,
 }
 
 impl NodeLedger {
@@ -88,7 +88,7 @@ impl NodeLedger {
 
     /// Waits for the running changes, and holds back new changes until the result is dropped.
     pub(crate) async fn switch(&self) -> Switch<'_> {
-        Switch { ledger: self, _alone: self.switching.write().await }
+        Switch { ledger: self, _guard: self.switching.write().await }
     }
 }
 
@@ -123,7 +123,7 @@ impl Switch<'_> {
 #[async_trait]
 impl Ledger for NodeLedger {
     async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError> {
-        let _unchanged = self.switching.read().await;
+        let _guard = self.switching.read().await;
         self.ledger()?.submit_at(command, time_ms).await
     }
 
@@ -148,7 +148,7 @@ impl Ledger for NodeLedger {
     }
 
     async fn events(&self, after: u64, limit: usize) -> Result<Vec<(u64, Event)>, LedgerError> {
-        let _unchanged = self.switching.read().await;
+        let _guard = self.switching.read().await;
         self.ledger()?.events(after, limit).await
     }
 
@@ -157,7 +157,7 @@ impl Ledger for NodeLedger {
     }
 
     async fn stop(&self) -> Result<(), LedgerError> {
-        let _unchanged = self.switching.read().await;
+        let _guard = self.switching.read().await;
         self.ledger()?.stop().await
     }
 }

@@ -38,8 +38,8 @@ pub(crate) struct SecureDial {
 #[async_trait]
 impl Dial for SecureDial {
     async fn dial(&self, address: &str) -> io::Result<(String, PeerStream)> {
-        let (found, stream) = self.channel.connect(self.network.connect(address).await?).await?;
-        Ok((found.to_string(), stream))
+        let (remote_key, stream) = self.channel.connect(self.network.connect(address).await?).await?;
+        Ok((remote_key.to_string(), stream))
     }
 }
 
@@ -86,14 +86,16 @@ impl Peers {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the node has no address"));
         }
         let connected = timeout(&*self.runtime.clock, CONNECT_MAX, select_ok(attempts)).await;
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {CONNECT_MAX:?}"));
-        Ok(connected.map_err(late)??.0)
+        let timed_out =
+            |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {CONNECT_MAX:?}"));
+        let (stream, _other_attempts) = connected.map_err(timed_out)??;
+        Ok(stream)
     }
 
     async fn connect_to(&self, address: &str, key: Option<&str>) -> io::Result<PeerStream> {
-        let (found, stream) = self.dial.dial(address).await?;
+        let (remote_key, stream) = self.dial.dial(address).await?;
         // An address such as that of a container bridge exists on every machine, and leads back here.
-        if found == self.own_key || key.is_some_and(|key| found != key) {
+        if remote_key == self.own_key || key.is_some_and(|key| remote_key != key) {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 format!("another node answers at {address}"),
@@ -110,7 +112,8 @@ impl Peers {
         parts: &[Bytes],
         limit: Duration,
     ) -> io::Result<Answer> {
-        Ok(self.exchange(node, request, parts, limit, Repeat::Allowed).await?.0)
+        let (answer, _) = self.exchange(node, request, parts, limit, Repeat::Allowed).await?;
+        Ok(answer)
     }
 
     /// As [`Peers::ask`], with the parts of the answer.
@@ -125,16 +128,21 @@ impl Peers {
         let asked = async {
             if let Some(mut stream) = self.take_idle(node) {
                 // The node may have closed the idle connection, for example because it restarted.
-                match exchange_parts(&mut stream, request, parts).await.inspect_err(|_| self.forget(node)) {
-                    Err(_) if repeat == Repeat::Allowed => {}
-                    answer => return Ok::<_, io::Error>((answer?, stream)),
+                match exchange_parts(&mut stream, request, parts).await {
+                    Ok(answer) => return Ok::<_, io::Error>((answer, stream)),
+                    Err(error) => {
+                        self.forget(node);
+                        if repeat == Repeat::Never {
+                            return Err(error);
+                        }
+                    }
                 }
             }
             let mut stream = self.connect(node).await?;
             Ok((exchange_parts(&mut stream, request, parts).await?, stream))
         };
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
-        let (answer, stream) = timeout(&*self.runtime.clock, limit, asked).await.map_err(late)??;
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
+        let (answer, stream) = timeout(&*self.runtime.clock, limit, asked).await.map_err(timed_out)??;
         let mut idle = self.idle.lock();
         let of_node = idle.entry(node.key.clone()).or_default();
         // Keep the connection only if the node's key is known: otherwise the next request may be for another node.
@@ -145,7 +153,7 @@ impl Peers {
     }
 
     /// As [`Peers::ask`], for a request that is either done or refused.
-    pub(crate) async fn order(
+    pub(crate) async fn execute_on(
         &self,
         node: &Node,
         request: &Request,
@@ -173,7 +181,8 @@ pub(crate) async fn exchange(
     request: &Request,
     parts: &[Bytes],
 ) -> io::Result<Answer> {
-    Ok(exchange_parts(stream, request, parts).await?.0)
+    let (answer, _) = exchange_parts(stream, request, parts).await?;
+    Ok(answer)
 }
 
 async fn exchange_parts(

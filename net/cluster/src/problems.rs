@@ -71,7 +71,9 @@ impl Cluster {
         let lost: Vec<_> =
             others.iter().filter(|(id, _)| failed.is_lost(**id)).map(|(id, node)| node.label(*id)).collect();
         let kind = if member.check().is_ok() || member.is_left_behind() { &LOST } else { &LOST_WITH_QUORUM };
-        problems.extend((!lost.is_empty()).then(|| kind.with(lost.join(", "))));
+        if !lost.is_empty() {
+            problems.push(kind.with(lost.join(", ")));
+        }
         problems
     }
 }

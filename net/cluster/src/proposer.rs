@@ -35,7 +35,7 @@ enum Outcome {
     /// The command never got into the log.
     Lost,
     /// The outcome is not known yet, and the leader is still the same.
-    Open,
+    Pending,
 }
 
 fn unconfirmed() -> LedgerError {
@@ -48,14 +48,14 @@ fn unconfirmed() -> LedgerError {
 ///
 /// They are not sent again after a failure: a refusal of the second attempt would say nothing about the first.
 async fn send(peers: &Peers, leader: &Node, request: &Request, records: &[Bytes]) -> Vec<Proposed> {
-    let of_all = match peers.exchange(leader, request, records, OFFER_MAX, Repeat::Never).await {
-        Ok((Answer::ProposedAll(each), _)) if each.len() == records.len() => return each,
+    let common_outcome = match peers.exchange(leader, request, records, OFFER_MAX, Repeat::Never).await {
+        Ok((Answer::ProposedAll(outcomes), _)) if outcomes.len() == records.len() => return outcomes,
         Ok((Answer::Proposed(proposed), _)) => proposed,
         // Nothing was sent to a node that cannot be reached.
         Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => Proposed::Refused,
         _ => Proposed::Unknown,
     };
-    vec![of_all; records.len()]
+    vec![common_outcome; records.len()]
 }
 
 /// Proposes commands on behalf of a member.
@@ -96,7 +96,8 @@ impl Proposer<'_> {
                 continue;
             }
             loop {
-                match self.outcome(&mut ticket, leader, until, offered == Proposed::Taken).await? {
+                let is_taken = offered == Proposed::Taken;
+                match self.outcome(&mut ticket, leader, until, is_taken).await? {
                     Outcome::Applied(applied) => {
                         member.note_agreement();
                         member.until_shown(applied.index).await;
@@ -104,7 +105,7 @@ impl Proposer<'_> {
                     }
                     Outcome::Lost => break,
                     // Offer again: the first offer may not have arrived. The leader appends a ticket only once.
-                    Outcome::Open => offered = self.offer_within(leader, &proposal).await,
+                    Outcome::Pending => offered = self.offer_within(leader, &proposal).await,
                 }
             }
         }
@@ -178,7 +179,7 @@ impl Proposer<'_> {
                         return Err(unconfirmed());
                     }
                     if !is_taken && member.leader() == Some(leader) {
-                        return Ok(Outcome::Open);
+                        return Ok(Outcome::Pending);
                     }
                 }
             }

@@ -15,7 +15,7 @@ use crate::raft_member::RaftMember;
 /// Tags of one manifest that are checked for immutable ones. A manifest with more is kept.
 const TAGS_CHECKED_MAX: usize = 10_000;
 
-/// The outcome of a command that is not proposed.
+/// The outcome of a command that must not be proposed; `None` lets the command go ahead.
 type Verdict = Option<Result<Vec<Event>, Rejection>>;
 
 /// Tells garbage collection what the other members use, want, or keep by their rules.
@@ -28,10 +28,10 @@ impl Protection {
     pub(crate) fn other_policies(&self) -> Vec<Option<Policy>> {
         let others = self.member.others();
         let roster = self.member.roster.get();
-        let own = self.member.profile();
+        let own_profile = self.member.profile();
         let policies = others.keys().map(|id| roster.profiles.get(id).map(|profile| &profile.policy));
         policies
-            .filter(|policy| policy.is_none_or(|policy| !policy.differences(&own.policy).is_empty()))
+            .filter(|policy| policy.is_none_or(|policy| !policy.differences(&own_profile.policy).is_empty()))
             .map(|policy| policy.cloned())
             .collect()
     }
@@ -44,8 +44,9 @@ impl Protection {
         }
         let profile = self.member.profile();
         let view = self.member.replica.view();
-        let own = &profile.policy;
-        let immutable_in = |repository: &RepositoryName| ImmutableTags::new(own, &policies, repository);
+        let own_policy = &profile.policy;
+        let immutable_in =
+            |repository: &RepositoryName| ImmutableTags::new(own_policy, &policies, repository);
         match command {
             Command::SetTag { repository, tag, immutable, .. } => {
                 *immutable |= immutable_in(repository).contains(tag);
@@ -71,15 +72,20 @@ impl Protection {
             Command::RemoveUnused { repository, digest, kind, .. } => {
                 let Some(unused) = view.unused_since(*kind, repository, digest)? else { return Ok(None) };
                 let is_untagged = *kind == ReferenceKind::Manifest && unused.cause != UnusedCause::Released;
-                let kept_for = |policy: Option<&Policy>| match is_untagged {
-                    true => policy.map_or(Duration::MAX, |policy| policy.untagged_for(repository)),
-                    false => policy.unwrap_or(own).grace,
+                let kept_for = |policy: Option<&Policy>| {
+                    if is_untagged {
+                        policy.map_or(Duration::MAX, |policy| policy.untagged_for(repository))
+                    } else {
+                        policy.unwrap_or(own_policy).grace
+                    }
                 };
                 let longest =
                     policies.iter().map(|policy| kept_for(policy.as_ref())).max().unwrap_or_default();
                 let used_ms = unused.since_ms.max(view.pulled(repository, digest)?.unwrap_or(0));
                 let age = Duration::from_millis(self.member.runtime.clock.unix_ms().saturating_sub(used_ms));
-                Ok((longest > kept_for(Some(own)) && age < longest).then(|| Ok(Vec::new())))
+                let is_kept_by_others = longest > kept_for(Some(own_policy)) && age < longest;
+                // The command then succeeds without removing anything.
+                if is_kept_by_others { Ok(Some(Ok(Vec::new()))) } else { Ok(None) }
             }
             _ => Ok(None),
         }
@@ -94,10 +100,10 @@ struct ImmutableTags {
 }
 
 impl ImmutableTags {
-    fn new(own: &Policy, others: &[Option<Policy>], repository: &RepositoryName) -> Self {
+    fn new(own_policy: &Policy, others: &[Option<Policy>], repository: &RepositoryName) -> Self {
         let rules = others.iter().flatten().flat_map(|policy| &policy.immutable);
         let patterns = rules
-            .filter(|rule| !own.immutable.contains(rule))
+            .filter(|rule| !own_policy.immutable.contains(rule))
             .filter(|(names, _)| {
                 Pattern::parse(names).ok().is_none_or(|names| names.matches(repository.as_str()))
             })
@@ -114,7 +120,8 @@ impl ImmutableTags {
     /// Rejects moving one of `tags` to `target`, or deleting it if there is no target.
     fn check(&self, view: &View, tags: &[Tag], target: Option<&Digest>) -> Result<Verdict, LedgerError> {
         for tag in tags.iter().filter(|tag| self.contains(tag)) {
-            if let Some(current) = view.tag(&self.repository, tag)?.filter(|current| Some(current) != target)
+            if let Some(current) = view.tag(&self.repository, tag)?
+                && Some(&current) != target
             {
                 return Ok(Some(Err(Rejection::TagImmutable { tag: tag.clone(), current })));
             }

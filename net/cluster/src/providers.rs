@@ -24,12 +24,14 @@ impl Cluster {
             let holders = member.replica.view().manifest_holders(digest, 1)?;
             let nodes = member.members().nodes;
             let asking = nodes.iter().map(async |(id, node)| {
-                // All nodes have the same manifests.
-                let has_it = match holders.is_empty() {
-                    false => member.look_at(node).await.is_some(),
-                    true => member.copies.has_blob(node, digest).await,
+                let is_blob = holders.is_empty();
+                let has_content = if is_blob {
+                    member.copies.has_blob(node, digest).await
+                } else {
+                    // All nodes have the same manifests.
+                    member.status_of(node).await.is_some()
                 };
-                has_it.then(|| Provider::Node {
+                has_content.then(|| Provider::Node {
                     id: id.to_string(),
                     name: node.name.clone(),
                     own: *id == member.id,

@@ -24,7 +24,7 @@ pub(crate) use self::visible::{SHOWN_WITHIN, Visible};
 use crate::backlog::{Backlog, has_no_blobs};
 use crate::contact::{AGREED_WITHIN, Contact, Following};
 use crate::entry::{AppliedLog, LeaderId, Members, Node, from_json};
-use crate::filling::{Filling, Goal};
+use crate::filling::{Filling, Goal, LastEntries};
 use crate::keyring::Keyring;
 use crate::leader_reach::LeaderReach;
 use crate::log::RaftLog;
@@ -182,7 +182,7 @@ impl RaftMember {
 
     /// The members as of the last applied entry; `None` if the tables do not say.
     pub(crate) fn applied_members(&self) -> Option<Members> {
-        let row = self.replica.progress().ok()??;
+        let Ok(Some(row)) = self.replica.progress() else { return None };
         Some(from_json::<AppliedLog>(&row, "progress in the tables").ok()?.members)
     }
 
@@ -211,8 +211,11 @@ impl RaftMember {
             return false;
         }
         let Goal { entries, lacked_by_all } = self.filling.goal();
-        let entries = entries.or_else(|| self.others().is_empty().then_some((self.applied(), 0)));
-        let Some((ledger, volumes)) = entries else { return true };
+        let LastEntries { ledger, volumes } = match entries {
+            Some(entries) => entries,
+            None if self.others().is_empty() => LastEntries { ledger: self.applied(), volumes: 0 },
+            None => return true,
+        };
         if !self.is_admitted() {
             return true;
         }
@@ -220,24 +223,23 @@ impl RaftMember {
         let engine = self.volumes.engine();
         let has_entries = self.backlog.compared.load(Ordering::Relaxed) >= ledger
             && (engine.is_none() || self.volumes.applied() >= volumes);
-        let blobs = self.backlog.missing.load(Ordering::Relaxed);
-        let files = blobs + engine.map_or(0, |engine| engine.chunks_to_copy());
-        let are_lost = files <= lacked_by_all
-            && (blobs == 0 || self.filling.lacks_only_lost_blobs.load(Ordering::Relaxed));
-        if has_entries && are_lost {
+        let missing_blobs = self.backlog.missing.load(Ordering::Relaxed);
+        let missing_files = missing_blobs + engine.map_or(0, |engine| engine.chunks_to_copy());
+        let lacks_only_lost_files = missing_files <= lacked_by_all
+            && (missing_blobs == 0 || self.filling.lacks_only_lost_blobs.load(Ordering::Relaxed));
+        let is_filled = has_entries && lacks_only_lost_files;
+        if is_filled {
             self.roster.update(|roster| roster.is_filling = false);
         }
-        !(has_entries && are_lost)
+        !is_filled
     }
 
     /// Refuses until this node has had the state of its cluster.
     pub(crate) fn check_admitted(&self) -> Result<(), LedgerError> {
-        match self.is_admitted() {
-            true => Ok(()),
-            false => Err(LedgerError::Unavailable(
-                "this node has not joined its cluster yet: try again later".to_owned(),
-            )),
+        if self.is_admitted() {
+            return Ok(());
         }
+        Err(LedgerError::Unavailable("this node has not joined its cluster yet: try again later".to_owned()))
     }
 
     /// Why this node takes no part in the cluster.
@@ -255,9 +257,10 @@ impl RaftMember {
 
     /// Whether other members are known to serve pulls better than this node.
     pub(crate) fn is_left_behind(&self) -> bool {
-        !self.is_admitted()
-            || self.exclusion().is_some()
-            || self.contact.others_take_changes() && self.check().is_err()
+        if !self.is_admitted() || self.exclusion().is_some() {
+            return true;
+        }
+        self.contact.others_take_changes() && self.check().is_err()
     }
 
     /// Whether this node leads and a majority answered it a moment ago.
@@ -274,7 +277,7 @@ impl RaftMember {
     }
 
     /// The status of this node.
-    pub(crate) fn look(&self) -> Seen {
+    pub(crate) fn own_status(&self) -> Seen {
         let applied = self.applied();
         let is_compared = match self.content.get() {
             Some(_) => self.backlog.compared.load(Ordering::Relaxed) >= applied,
@@ -331,9 +334,14 @@ impl RaftMember {
         self.contact.note_agreement(self.runtime.clock.monotonic());
     }
 
+    /// Whether this node has applied the entries up to `index`, and an entry of `term` or a later term.
+    fn has_applied(&self, term: u64, index: u64) -> bool {
+        *self.term.borrow() >= term && self.applied() >= index
+    }
+
     /// The last entry that the leader has committed, if it has a majority and counts this node as a member.
     async fn leader_progress(&self, leader: LeaderId) -> Option<u64> {
-        let seen = self.look_at(self.members().nodes.get(&leader.node_id)?).await?;
+        let seen = self.status_of(self.members().nodes.get(&leader.node_id)?).await?;
         (seen.leads && seen.knows_you).then_some(seen.applied.max(seen.committed))
     }
 
@@ -343,11 +351,7 @@ impl RaftMember {
         while self.check().is_ok() {
             if let Some(leader) = self.leader()
                 && let Some(index) = self.leader_progress(leader).await
-                && self
-                    .wait_until(ANSWERED_WITHIN, || {
-                        *self.term.borrow() >= leader.term && self.applied() >= index
-                    })
-                    .await
+                && self.wait_until(ANSWERED_WITHIN, || self.has_applied(leader.term, index)).await
             {
                 break;
             }
@@ -362,7 +366,7 @@ impl RaftMember {
 
     /// Checks regularly whether this node keeps up with a leader that a majority follows.
     pub(crate) async fn watch_majority(self: Arc<Self>) {
-        let mut known = None;
+        let mut logged_leader = None;
         while !self.stopping.is_requested() {
             if let Err(error @ LedgerError::Failed(_)) = self.check() {
                 tracing::error!(%error, "the raft of the ledger has failed; this node no longer receives the changes of its cluster");
@@ -373,22 +377,21 @@ impl RaftMember {
                 Some(leader) => self.leader_progress(leader).await.map(|index| (leader.term, index)),
                 None => None,
             };
-            self.contact.note_look(goal.is_some());
+            self.contact.note_leader_answer(goal.is_some());
             // A new leader has all acknowledged changes only after the first entry of its own term.
             if let Some((term, index)) = goal
-                && self
-                    .wait_until(AGREED_WITHIN, || *self.term.borrow() >= term && self.applied() >= index)
-                    .await
+                && self.wait_until(AGREED_WITHIN, || self.has_applied(term, index)).await
             {
                 self.note_agreement();
-                if known != leader {
-                    known = leader;
+                if logged_leader != leader {
+                    logged_leader = leader;
                     let node = leader.and_then(|leader| self.members().nodes.remove(&leader.node_id));
                     tracing::info!(leader = node.unwrap_or_default().name, "the cluster has a leader");
                 }
             } else if let Err(LedgerError::Unavailable(why)) = self.check()
-                && known.take().is_some()
+                && logged_leader.is_some()
             {
+                logged_leader = None;
                 tracing::warn!(why, "this node refuses changes; pulls continue");
             }
             if goal.is_some() {
@@ -400,23 +403,20 @@ impl RaftMember {
     }
 
     /// The status of another node; `None` if it does not answer.
-    pub(crate) async fn look_at(&self, node: &Node) -> Option<Seen> {
+    pub(crate) async fn status_of(&self, node: &Node) -> Option<Seen> {
         if node.key == self.node.key {
-            return Some(self.look());
+            return Some(self.own_status());
         }
-        match self
-            .peers
-            .ask(node, &Request::Look { from: self.id, announcement: None }, &[], ANSWERED_WITHIN)
-            .await
-        {
+        let request = Request::Look { from: self.id, announcement: None };
+        match self.peers.ask(node, &request, &[], ANSWERED_WITHIN).await {
             Ok(Answer::Seen(seen)) => Some(seen),
             _ => None,
         }
     }
 
     /// The status of each of these members that answers.
-    pub(crate) async fn look_at_all(&self, members: &Members) -> BTreeMap<u64, Seen> {
-        let looking: Vec<_> = members.nodes.values().map(|node| self.look_at(node).boxed()).collect();
+    pub(crate) async fn statuses_of(&self, members: &Members) -> BTreeMap<u64, Seen> {
+        let looking: Vec<_> = members.nodes.values().map(|node| self.status_of(node).boxed()).collect();
         let answers = members.nodes.keys().zip(join_all(looking).await);
         answers.filter_map(|(id, seen)| Some((*id, seen?))).collect()
     }
@@ -436,8 +436,9 @@ impl RaftMember {
             let index = *applied.borrow_and_update();
             let replica = self.replica.clone();
             let done = self.runtime.blocking("raft-checkpoint", move || replica.checkpoint()).await;
-            let had_failed = std::mem::replace(&mut has_failed, matches!(done, Ok(Err(_))));
-            if let (Ok(Err(error)), false) = (done, had_failed) {
+            let had_failed = has_failed;
+            has_failed = matches!(done, Ok(Err(_)));
+            if !had_failed && let Ok(Err(error)) = done {
                 tracing::error!(%error, "cannot write a checkpoint of the tables; the raft log still has the changes");
             }
             if self.log.bytes() > CUT_AFTER_BYTES && !self.log_hold.is_held(self.runtime.clock.monotonic()) {
@@ -461,17 +462,17 @@ impl RaftMember {
 
     /// Sleeps for `time`, or until the member stops.
     pub(crate) async fn pause(&self, time: Duration) {
-        let over = self.runtime.clock.sleep(time);
+        let sleep = self.runtime.clock.sleep(time);
         tokio::select! {
             () = self.stopping.requested() => {}
-            () = over => {}
+            () = sleep => {}
         }
     }
 
     /// Makes the running voter with the longest log the leader.
     pub(crate) async fn hand_over(&self) {
         let members = self.members();
-        let running = self.look_at_all(&members).await;
+        let running = self.statuses_of(&members).await;
         let next = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();

@@ -37,10 +37,7 @@ pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
                 last_log_id: last.map(Into::into),
                 leadership_transfer: transfer,
             };
-            let asked = match only_asked {
-                true => raft.pre_vote(request).await,
-                false => raft.vote(request).await,
-            };
+            let asked = if only_asked { raft.pre_vote(request).await } else { raft.vote(request).await };
             let answer = asked.map_err(MemberError::raft)?;
             Answer::Voted {
                 vote: answer.vote.into(),

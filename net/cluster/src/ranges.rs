@@ -46,13 +46,18 @@ impl BlobCopies {
             };
             failure = Some(SourceError::Unavailable(format!("{}: {why}", node.name)));
         }
-        failure.map_or(Ok(None), Err)
+        match failure {
+            Some(failure) => Err(failure),
+            None => Ok(None),
+        }
     }
 
     /// The parts of the answer: none if this node does not have the content.
     pub(crate) async fn answer_layer_part(&self, request: &PartRequest) -> Vec<Bytes> {
         let Some(content) = self.member.content.get() else { return Vec::new() };
-        let part = content.registry.layer_part(request, IndexesFor::SameTrust).await.ok().flatten();
-        Vec::from_iter(part.filter(|bytes| bytes.len() <= PART_BYTES_MAX))
+        match content.registry.layer_part(request, IndexesFor::SameTrust).await {
+            Ok(Some(bytes)) if bytes.len() <= PART_BYTES_MAX => vec![bytes],
+            _ => Vec::new(),
+        }
     }
 }

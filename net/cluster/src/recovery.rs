@@ -35,7 +35,7 @@ impl Cluster {
     }
 
     async fn become_only_member(self: &Arc<Self>) -> Result<(), ClusterError> {
-        let _alone = self.changing.lock().await;
+        let _guard = self.changing.lock().await;
         let member = self.member().ok_or(ClusterError::Alone)?;
         member.changes.check_survivor().await.map_err(ClusterError::NotRecovered)?;
         member.volume_raft.prepare_volume_recovery().await?;
@@ -76,6 +76,7 @@ impl Cluster {
 }
 
 impl MemberChanges {
+    /// Refuses a recovery on this node if the cluster has a quorum, or a running member has later changes.
     async fn check_survivor(&self) -> Result<(), MemberError> {
         if let Some(exclusion) = self.member.exclusion() {
             return Err(exclusion.into());
@@ -86,7 +87,7 @@ impl MemberChanges {
             ));
         }
         let members = self.member.members();
-        let mut running = self.member.look_at_all(&members).await;
+        let mut running = self.member.statuses_of(&members).await;
         running.retain(|_, seen| !seen.excluded);
         let ids: BTreeSet<u64> = running.keys().copied().collect();
         if members.is_quorum(&ids) || running.iter().any(|(id, seen)| *id != self.member.id && seen.leads) {
@@ -94,13 +95,14 @@ impl MemberChanges {
                 "the cluster still has a quorum: use `dockless cluster remove` for lost members",
             ));
         }
-        let own = self.member.log.last();
+        let own_last = self.member.log.last();
         for (id, seen) in &running {
-            let is_level = seen.last.map(LogId::from) == own;
-            if seen.last.map(LogId::from) > own
-                || seen.applied > own.map_or(0, |own| own.index)
-                || is_level && seen.volumes_applied > self.member.volumes.last()
-            {
+            let their_last = seen.last.map(LogId::from);
+            let is_ledger_ahead =
+                their_last > own_last || seen.applied > own_last.map_or(0, |last| last.index);
+            let are_only_volumes_ahead =
+                || their_last == own_last && seen.volumes_applied > self.member.volumes.last();
+            if is_ledger_ahead || are_only_volumes_ahead() {
                 return Err(MemberError::LaterChanges(members.nodes[id].label(*id)));
             }
         }

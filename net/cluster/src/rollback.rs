@@ -25,11 +25,12 @@ impl ElectionFloor {
 
     /// Refuses a candidate whose log ends too early.
     pub(crate) fn check(&self, last: Option<LogId>) -> Result<(), MemberError> {
-        match last.map_or(0, |last| last.index) >= self.0.load(Ordering::Relaxed) {
-            true => Ok(()),
-            false => {
-                Err(MemberError::NotAllowed("the candidate may lack changes that another member has applied"))
-            }
+        let last_index = last.map_or(0, |last| last.index);
+        if last_index < self.0.load(Ordering::Relaxed) {
+            return Err(MemberError::NotAllowed(
+                "the candidate may lack changes that another member has applied",
+            ));
         }
+        Ok(())
     }
 }

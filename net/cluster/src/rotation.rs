@@ -53,7 +53,8 @@ impl Cluster {
             node.addresses.extend(token.addresses.iter().cloned());
             if matches!(peers.ask(&node, &look, &[], STORE_MAX).await, Ok(Answer::Seen(seen)) if seen.writable)
             {
-                return Ok(member.keyring.change(|own| own.set_secret(token.secret.clone())).await?);
+                member.keyring.change(|identity| identity.set_secret(token.secret.clone())).await?;
+                return Ok(());
             }
         }
         Err(ClusterError::Member)
@@ -92,10 +93,10 @@ impl MemberChanges {
         let changing = self.member.changing_members.lock().await;
         let others = self.member.others();
         for (id, node) in &others {
-            let away = || MemberError::MemberDown(node.label(*id));
-            if self.member.look_at(node).await.ok_or_else(away)?.versions().messages
-                < request(Phase::Stage).version()
-            {
+            let Some(seen) = self.member.status_of(node).await else {
+                return Err(MemberError::MemberDown(node.label(*id)));
+            };
+            if seen.versions().messages < request(Phase::Stage).version() {
                 return Err(MemberError::Outdated {
                     what: "replacing the secret needs",
                     member: node.label(*id),
@@ -109,7 +110,7 @@ impl MemberChanges {
         for phase in [Phase::Stage, Phase::Commit] {
             self.store_secret(phase, secret.clone()).await?;
             for (id, node) in &others {
-                let stored = self.member.peers.order(node, &request(phase), STORE_MAX).await;
+                let stored = self.member.peers.execute_on(node, &request(phase), STORE_MAX).await;
                 stored.map_err(|why| MemberError::RotationInterrupted {
                     member: node.label(*id),
                     source: Box::new(why),

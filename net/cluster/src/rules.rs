@@ -37,11 +37,11 @@ impl Cluster {
     #[must_use]
     pub fn members_with_other_rules(&self) -> Vec<String> {
         let Some(member) = self.member() else { return Vec::new() };
-        let own = member.profile().policy.rules;
+        let own_hash = member.profile().policy.rules;
         let roster = member.roster.get();
         let differs = |id: &u64| {
-            let other = roster.profiles.get(id).and_then(|profile| profile.policy.rules);
-            own.zip(other).is_some_and(|(own, other)| own != other)
+            let their_hash = roster.profiles.get(id).and_then(|profile| profile.policy.rules);
+            own_hash.is_some() && their_hash.is_some() && own_hash != their_hash
         };
         member.others().iter().filter(|(id, _)| differs(id)).map(|(id, node)| node.label(*id)).collect()
     }

@@ -116,7 +116,7 @@ impl Responder {
                 Answer::Done
             }
             Request::HoldAll { applied, reports } => {
-                self.member.reach(applied, APPLIED_WITHIN).await?;
+                self.member.wait_applied(applied, APPLIED_WITHIN).await?;
                 self.copies.reporting(reports.then_some(stream), Box::pin(self.copies.hold_all())).await?;
                 Answer::Done
             }
@@ -128,18 +128,18 @@ impl Responder {
                 Answer::Done
             }
             Request::Follow { applied } => {
-                self.member.reach(applied, SHOWN_WITHIN).await?;
+                self.member.wait_applied(applied, SHOWN_WITHIN).await?;
                 Answer::Done
             }
             Request::Hold { repository, digests, applied } => {
                 let repository = RepositoryName::parse(&repository)
                     .map_err(|_| MemberError::Protocol("the request has an invalid repository name"))?;
-                self.member.reach(applied, APPLIED_WITHIN).await?;
+                self.member.wait_applied(applied, APPLIED_WITHIN).await?;
                 self.copies.hold(&repository, &digests).await?;
                 Answer::Done
             }
             Request::Has { digests, applied } => {
-                self.member.reach(applied, APPLIED_WITHIN).await?;
+                self.member.wait_applied(applied, APPLIED_WITHIN).await?;
                 Answer::Lacks(lacking(&self.member.content, digests).await)
             }
             Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
@@ -203,6 +203,7 @@ impl Responder {
             return Err(Exclusion::Diverged.into());
         }
         let is_newer = |entry: &RaftEntry| match &entry.payload {
+            // The first byte of a record is its version.
             EntryPayload::Normal(proposal) => proposal.record.first() > Some(&Versions::OWN.records),
             _ => false,
         };
@@ -216,7 +217,7 @@ impl Responder {
 
 impl RaftMember {
     /// Waits until this node has applied the entries up to `index`.
-    pub(crate) async fn reach(&self, index: u64, limit: Duration) -> Result<(), MemberError> {
+    pub(crate) async fn wait_applied(&self, index: u64, limit: Duration) -> Result<(), MemberError> {
         let mut applied = self.replica.applied();
         let reached = applied.wait_for(|applied| *applied >= index);
         let reached = timeout(&*self.runtime.clock, limit, reached).await;

@@ -70,7 +70,7 @@ impl ClusterSource {
         nodes.retain(|(id, node)| *id != download.member.id && !tried.contains(&name_of(node)));
         let preferred = self.preferred.load(Ordering::Relaxed);
         nodes.sort_by_key(|(id, _)| *id != preferred);
-        let Some((stream, size, (id, node))) = download.find(nodes).await? else { return Ok(None) };
+        let Some(Sending { stream, size, id, node }) = download.find(nodes).await? else { return Ok(None) };
         self.preferred.store(id, Ordering::Relaxed);
         let bytes = stream::try_unfold((download, stream), move |(mut download, mut stream)| async move {
             let next = download.next(&mut stream, size).await.map_err(SourceError::Unavailable)?;
@@ -128,8 +128,14 @@ impl Source for ClusterSource {
     }
 }
 
-/// A connection on which a node sends a blob, the size of the blob, and the node with its id.
-type Sending = (PeerStream, u64, (u64, Node));
+/// A node that has begun to send a blob.
+struct Sending {
+    stream: PeerStream,
+    /// The size of the whole blob.
+    size: u64,
+    id: u64,
+    node: Node,
+}
 
 /// The name of a node with the beginning of its key, because host names need not be unique.
 fn name_of(node: &Node) -> Arc<str> {
@@ -153,19 +159,25 @@ impl Download {
             if let Some((id, node)) = waiting.next() {
                 asking.push(async move { (self.ask(&node).await, id, node) });
             }
-            match timeout(&*self.member.runtime.clock, ALONE_FOR, asking.next()).await {
-                Ok(Some((Ok(Some((stream, size))), id, node))) => {
-                    return Ok(Some((stream, size, (id, node))));
-                }
-                Ok(Some((Err(error), _, node))) => problem = Some(format!("{}: {error}", node.name)),
-                Ok(Some((Ok(None), ..))) | Err(_) => {}
-                Ok(None) => break,
+            let Ok(finished) = timeout(&*self.member.runtime.clock, ALONE_FOR, asking.next()).await else {
+                // No answer yet, so ask the next node too.
+                continue;
+            };
+            let Some((answer, id, node)) = finished else { break };
+            match answer {
+                Ok(Some((stream, size))) => return Ok(Some(Sending { stream, size, id, node })),
+                Ok(None) => {}
+                Err(error) => problem = Some(format!("{}: {error}", node.name)),
             }
         }
         // Fail if a node did not answer: it may have the blob.
-        problem.map_or(Ok(None), |problem| Err(SourceError::Refused(problem)))
+        match problem {
+            Some(problem) => Err(SourceError::Refused(problem)),
+            None => Ok(None),
+        }
     }
 
+    /// The connection on which `node` sends the blob, and the size of the blob; `None` if the node lacks it.
     async fn ask(&self, node: &Node) -> io::Result<Option<(PeerStream, u64)>> {
         let asked = async {
             let mut stream = self.member.peers.connect(node).await?;
@@ -187,9 +199,9 @@ impl Download {
         if self.offset >= size {
             return Ok(None);
         }
-        let left = usize::try_from(size - self.offset).unwrap_or(usize::MAX).min(PIECE_BYTES);
-        let mut piece = BytesMut::with_capacity(left);
-        let mut limited = stream.take(left as u64);
+        let piece_length = usize::try_from(size - self.offset).unwrap_or(usize::MAX).min(PIECE_BYTES);
+        let mut piece = BytesMut::with_capacity(piece_length);
+        let mut limited = stream.take(piece_length as u64);
         match timeout(&*self.member.runtime.clock, STALL_MAX, limited.read_buf(&mut piece)).await {
             Ok(Ok(1..)) => {
                 self.offset += piece.len() as u64;

@@ -38,6 +38,7 @@ fn proves_removal(seen: &Seen, applied: u64) -> bool {
 /// Asks the other members for their status and profile, and finds the members that have moved.
 pub(crate) struct Survey {
     pub(crate) member: Arc<RaftMember>,
+    /// Addresses of members from the configuration or from a token.
     pub(crate) seeds: Mutex<Vec<String>>,
     pub(crate) failed_surveys: Mutex<FailedSurveys>,
     /// Whether the leader sent a record of a later release.
@@ -67,6 +68,8 @@ impl Survey {
         let others = self.member.others();
         let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
         let answers = join_all(asking).await;
+
+        // Record who answers and who takes changes.
         let writable = answers.iter().map(|seen| seen.as_ref().is_some_and(|seen| seen.writable));
         let is_behind = self.member.check().is_err() && writable.clone().any(|is_writable| is_writable);
         self.member.contact.note_answers(is_behind);
@@ -83,8 +86,10 @@ impl Survey {
         self.member.filling.on_survey(&answers);
         // Called for its side effect: it records when this new member has copied everything.
         self.member.is_filling();
-        let mut committed = 0;
-        let mut of_volumes = 0;
+
+        // Learn from the answers whether this node is excluded, and which candidates it may vote for.
+        let mut ledger_floor = 0;
+        let mut volumes_floor = 0;
         let mut is_duplicate = false;
         let mut silent = Vec::new();
         for ((id, node), seen) in others.iter().zip(answers) {
@@ -97,24 +102,27 @@ impl Survey {
             }
             is_duplicate |= seen.excludes_you == Some(Exclusion::Duplicate);
             if !seen.excluded {
-                committed = committed.max(seen.applied);
-                of_volumes = of_volumes.max(seen.volumes_applied);
+                ledger_floor = ledger_floor.max(seen.applied);
+                volumes_floor = volumes_floor.max(seen.volumes_applied);
             }
             self.note_profile(*id, seen.announcement.map(|announcement| announcement.profile));
         }
         self.member.is_duplicate.store(is_duplicate, Ordering::Relaxed);
-        self.member.election_floor.set(self.member.exclusion().is_none().then_some(committed));
-        self.member.volumes.election_floor.set(self.member.exclusion().is_none().then_some(of_volumes));
+        self.member.election_floor.set(self.member.exclusion().is_none().then_some(ledger_floor));
+        self.member.volumes.election_floor.set(self.member.exclusion().is_none().then_some(volumes_floor));
+
         if was_admitted && !silent.is_empty() {
             self.search(silent).await;
         }
+
+        // Update the roster: the profiles, and the newest record version that all members understand.
         let others = self.member.others();
-        let understood = others.keys().map(|id| self.member.versions_of(*id).records);
-        let understood = understood.fold(Versions::OWN.records, u8::min);
+        let record_versions = others.keys().map(|id| self.member.versions_of(*id).records);
+        let common_version = record_versions.fold(Versions::OWN.records, u8::min);
         self.member.roster.update(|roster| {
             roster.profiles.retain(|id, _| others.contains_key(id));
             if was_admitted {
-                roster.records_in_use = roster.records_in_use.max(understood);
+                roster.records_in_use = roster.records_in_use.max(common_version);
             }
         });
         if !self.member.stopping.is_requested()
@@ -129,7 +137,7 @@ impl Survey {
     /// and a member that has recovered the cluster under a new key.
     async fn search(&self, mut places: Vec<Node>) {
         places.extend(self.seeds());
-        places.sort_by(|one, other| one.addresses.cmp(&other.addresses));
+        places.sort_by(|a, b| a.addresses.cmp(&b.addresses));
         places.dedup();
         let asking: Vec<_> = places.iter().map(|place| self.announce_to(place).boxed()).collect();
         let mut answers = join_all(asking).await.into_iter().flatten();
@@ -172,7 +180,7 @@ impl Survey {
                 Err(exclusion) => excludes_you = Some(exclusion),
             }
         }
-        let seen = self.member.look();
+        let seen = self.member.own_status();
         // Only a node that follows the cluster can say who is not in it.
         let knows_you = !seen.writable || self.member.has_member(from);
         Seen { knows_you, excludes_you, ..seen }
@@ -180,7 +188,9 @@ impl Survey {
 
     /// Accepts the addresses that a member announces, unless another process with its key runs at the previous ones.
     pub(crate) async fn note_addresses(&self, known: &Node, addresses: &[String]) -> Result<(), Exclusion> {
-        if self.member.peers.announced(known).as_deref().unwrap_or(&known.addresses) != addresses {
+        let has_moved =
+            self.member.peers.announced(known).as_deref().unwrap_or(&known.addresses) != addresses;
+        if has_moved {
             let request = Request::Look { from: self.member.id, announcement: None };
             if let Ok(Answer::Seen(seen)) =
                 self.member.peers.ask(known, &request, &[], PREVIOUS_ADDRESS_MAX).await

@@ -110,7 +110,7 @@ async fn three() -> [Node; 3] {
 }
 
 fn leads(node: &Node) -> bool {
-    node.cluster.member().unwrap().look().leads
+    node.cluster.member().unwrap().own_status().leads
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -46,8 +46,8 @@ impl UploadPeers for Cluster {
     async fn find_upload(&self, id: &UploadId) -> Option<(Box<dyn UploadHolder>, UploadStatus)> {
         let member = self.member()?;
         let mut asking = FuturesUnordered::new();
-        for (number, node) in member.members().nodes {
-            if number != member.id {
+        for (node_id, node) in member.members().nodes {
+            if node_id != member.id {
                 asking.push(Holder { member: member.clone(), node }.find(id));
             }
         }
@@ -63,7 +63,9 @@ impl UploadPeers for Cluster {
 impl BlobCopies {
     /// The status of an upload on this node, for another member.
     pub(crate) async fn held_upload(&self, id: &str) -> Option<HeldUpload> {
-        Some(self.member.content.get()?.blobs.upload(&id.parse().ok()?).await.ok()?.into())
+        let content = self.member.content.get()?;
+        let status = content.blobs.upload(&id.parse().ok()?).await.ok()?;
+        Some(status.into())
     }
 
     pub(crate) async fn serve_upload(
@@ -71,7 +73,7 @@ impl BlobCopies {
         stream: &mut PeerStream,
         request: UploadRequest,
     ) -> io::Result<()> {
-        let own = self.member.content.get().map(|content| &*content.blobs);
-        shared_uploads::serve(own, &*self.member.runtime.clock, stream, request).await
+        let blobs = self.member.content.get().map(|content| &*content.blobs);
+        shared_uploads::serve(blobs, &*self.member.runtime.clock, stream, request).await
     }
 }

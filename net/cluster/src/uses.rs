@@ -45,7 +45,11 @@ impl UsePeers for Cluster {
         nodes.remove(&member.id);
         let asking: Vec<_> =
             nodes.iter().map(|(id, node)| member.protection.gather_uses(*id, node, repository)).collect();
-        try_join_all(asking).await.map(drop).inspect_err(|error| failed.extend([error.member.clone()]))
+        if let Err(error) = try_join_all(asking).await {
+            failed.insert(error.member.clone());
+            return Err(error);
+        }
+        Ok(())
     }
 }
 

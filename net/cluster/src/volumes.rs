@@ -55,7 +55,7 @@ impl VolumeRaft {
         if self.member.volumes.attached.set(engine.clone()).is_err() {
             return Ok(());
         }
-        engine.join(replicas::of(self)).await.map_err(io::Error::other)?;
+        engine.join(replicas::for_engine(self)).await.map_err(io::Error::other)?;
         let disk = self.member.runtime.disk.clone();
         let directory = self.member.volumes.directory.clone();
         // Start the group if its directory exists: after a crash, the tables may not show its founding yet.
@@ -75,11 +75,11 @@ impl VolumeRaft {
             let directory = self.member.volumes.directory.clone();
             let engine = engine.clone();
             let tickets = Arc::new(Tickets::default());
-            let waiting = tickets.clone();
+            let machine_tickets = tickets.clone();
             let open = move || {
                 let log = RaftLog::open(&runtime, &directory.join("log"), &mut |_| {}, || Ok(()))
                     .map_err(io::Error::other)?;
-                Ok::<_, io::Error>((log, VolumeMachine::open(runtime, engine, &directory, waiting)?))
+                Ok::<_, io::Error>((log, VolumeMachine::open(runtime, engine, &directory, machine_tickets)?))
             };
             let (log, machine) =
                 self.member.runtime.blocking("volumes-open", open).await.map_err(io::Error::other)??;
@@ -110,19 +110,20 @@ impl VolumeRaft {
 
     /// Keeps the log short. The newer half stays, for members that are a little behind.
     async fn cut_volume_log(self: Arc<Self>, mut applied: watch::Receiver<u64>) {
-        let mut half = None;
+        // The last applied entry when the log was half full. The next cut ends there.
+        let mut halfway_entry = None;
         while !self.member.stopping.is_requested() {
             let index = *applied.borrow_and_update();
             let group = self.member.volumes.group.get();
             let bytes = group.map_or(0, |group| group.log.bytes());
-            let cut = if bytes >= CUT_AT_BYTES / 2 { *half.get_or_insert(index) } else { 0 };
+            let cut = if bytes >= CUT_AT_BYTES / 2 { *halfway_entry.get_or_insert(index) } else { 0 };
             if let Some(group) = group
                 && bytes >= CUT_AT_BYTES
             {
                 self.save_volumes(group, cut).await;
                 // An error means that the raft has ended, which the next command reports.
                 let _ = group.raft.trigger().purge_log(cut).await;
-                half = Some(index);
+                halfway_entry = Some(index);
                 self.member.pause(CUT_PAUSE).await;
             } else if applied.changed().await.is_err() {
                 return;
@@ -160,11 +161,10 @@ impl VolumeRaft {
 
     /// If this node leads the group, hands over to the voter with the longest log.
     pub(crate) async fn hand_volumes_over(&self) {
-        let Some(group) =
-            self.member.volumes.group.get().filter(|group| group.leader() == Some(self.member.id))
-        else {
+        let Some(group) = self.member.volumes.group.get() else { return };
+        if group.leader() != Some(self.member.id) {
             return;
-        };
+        }
         let members = group.members();
         let others =
             group.replicated().into_iter().filter(|(id, _)| *id != self.member.id && members.is_voter(*id));

@@ -49,14 +49,7 @@ impl Protection {
 
     /// Answers [`Request::Wanted`].
     pub(crate) async fn wanted_here(&self, content: Vec<Content>) -> Result<Vec<Content>, MemberError> {
-        Ok(self
-            .member
-            .content
-            .get()
-            .ok_or(MemberError::STARTING)?
-            .registry
-            .collector()
-            .wanted_here(content)
-            .await?)
+        let registry = &self.member.content.get().ok_or(MemberError::STARTING)?.registry;
+        Ok(registry.collector().wanted_here(content).await?)
     }
 }

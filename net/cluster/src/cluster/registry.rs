@@ -24,8 +24,11 @@ impl JobPeers for Cluster {
         let member = self.member().ok_or_else(|| JobError::failed("this node is in no cluster"))?;
         let id = id.parse().map_err(JobError::failed)?;
         let request = Request::Query { kind: kind.to_owned(), body };
-        let node = if member.understands(id, &request) { member.others().get(&id).cloned() } else { None };
-        match member.peers.ask(&node.ok_or(JobError::Refused)?, &request, &[], ANSWER_MAX).await {
+        if !member.understands(id, &request) {
+            return Err(JobError::Refused);
+        }
+        let node = member.others().get(&id).cloned().ok_or(JobError::Refused)?;
+        match member.peers.ask(&node, &request, &[], ANSWER_MAX).await {
             Ok(Answer::Query(answer)) => answer.ok_or(JobError::Refused),
             _ => Err(JobError::failed("the member has not answered")),
         }
@@ -51,14 +54,15 @@ impl JobPeers for Cluster {
                 .map(Arc::new),
         };
         let others: BTreeMap<u64, Worker> = member.others().keys().map(|id| (*id, worker(*id))).collect();
-        let follows = leader.is_some_and(|leader| leader != member.id) && member.check().is_ok();
+        let is_follower = leader.is_some_and(|leader| leader != member.id) && member.check().is_ok();
         // The leader ranks first, but a follower must know which jobs the others offer.
-        let knows_all = others.iter().all(|(id, one)| one.offers.is_some() || failed.was_surveyed(*id));
+        let knows_all_offers =
+            others.iter().all(|(id, worker)| worker.offers.is_some() || failed.was_surveyed(*id));
         Some(Workers {
             topology: Topology::Cluster,
             own: worker(member.id),
             others: others.into_values().collect(),
-            is_settled: member.leads() || follows && knows_all,
+            is_settled: member.leads() || (is_follower && knows_all_offers),
         })
     }
 }
@@ -79,9 +83,11 @@ impl Membership for Cluster {
 
     fn shares_retention(&self) -> bool {
         let Some(member) = self.member() else { return true };
-        let own = &member.profile().policy;
-        let agrees = |other: Policy| other.retention == own.retention && other.immutable == own.immutable;
-        member.protection.other_policies().into_iter().all(|other| other.is_some_and(agrees))
+        let own_policy = &member.profile().policy;
+        let agrees = |policy: Policy| {
+            policy.retention == own_policy.retention && policy.immutable == own_policy.immutable
+        };
+        member.protection.other_policies().into_iter().all(|policy| policy.is_some_and(agrees))
     }
 
     fn is_left_behind(&self) -> bool {

@@ -29,9 +29,15 @@ const ANSWER_MAX: Duration = APPLIED_WITHIN.saturating_add(Duration::from_secs(1
 /// How long a push waits for its answer. The batch before may hang on a connection that is lost.
 const WAITED_MAX: Duration = Duration::from_secs(2);
 
-/// Batches by member id. A request has some blobs and the entry that must be applied first; the answer says whether the
-/// member has all these blobs.
-pub(crate) type Confirmations = Batches<u64, (Vec<Digest>, u64), bool>;
+/// Asks whether a member has all of these blobs.
+pub(crate) struct BlobQuery {
+    digests: Vec<Digest>,
+    /// The entry that the member must apply first.
+    applied: u64,
+}
+
+/// Batches the queries by member id.
+pub(crate) type Confirmations = Batches<u64, BlobQuery, bool>;
 
 impl BlobCopies {
     /// Whether a member has these blobs on its disk after the entry `applied`. `false` also if the member does not
@@ -46,14 +52,14 @@ impl BlobCopies {
         let content = self.member.content.clone();
         let peers = self.member.peers.clone();
         let node = node.clone();
-        let send = move |batch: Vec<(Vec<Digest>, u64)>| {
+        let send = move |batch: Vec<BlobQuery>| {
             let content = content.clone();
             let peers = peers.clone();
             let node = node.clone();
             async move {
-                let all: HashSet<Digest> = batch.iter().flat_map(|(digests, _)| digests).cloned().collect();
+                let all: HashSet<Digest> = batch.iter().flat_map(|query| &query.digests).cloned().collect();
                 let digests = Vec::from_iter(all);
-                let applied = batch.iter().map(|(_, applied)| *applied).max().unwrap_or(0);
+                let applied = batch.iter().map(|query| query.applied).max().unwrap_or(0);
                 let lacking = if is_own {
                     lacking(&content, digests).await
                 } else {
@@ -63,11 +69,12 @@ impl BlobCopies {
                     }
                 };
                 let lacking: HashSet<Digest> = lacking.into_iter().collect();
-                batch.iter().map(|(digests, _)| !digests.iter().any(|blob| lacking.contains(blob))).collect()
+                batch.iter().map(|query| !query.digests.iter().any(|blob| lacking.contains(blob))).collect()
             }
             .boxed()
         };
-        let asking = self.confirmations.ask(&self.member.runtime, id, (digests.to_vec(), applied), send);
+        let query = BlobQuery { digests: digests.to_vec(), applied };
+        let asking = self.confirmations.ask(&self.member.runtime, id, query, send);
         matches!(timeout(&*self.member.runtime.clock, WAITED_MAX, asking).await, Ok(Some(true)))
     }
 }
@@ -77,10 +84,11 @@ pub(crate) async fn lacking(content: &OnceLock<Content>, digests: Vec<Digest>) -
     let Some(Content { registry, .. }) = content.get() else { return digests };
     let mut checks = Vec::new();
     for digest in digests {
-        checks.push(
-            async move { (registry.replicas().holds_blob(&digest).await != Ok(true)).then_some(digest) }
-                .boxed(),
-        );
+        let check = async move {
+            let is_held = registry.replicas().holds_blob(&digest).await == Ok(true);
+            if is_held { None } else { Some(digest) }
+        };
+        checks.push(check.boxed());
     }
     let checked: Vec<_> = stream::iter(checks).buffer_unordered(AT_ONCE).collect().await;
     checked.into_iter().flatten().collect()

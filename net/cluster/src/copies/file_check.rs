@@ -23,7 +23,7 @@ const PAGE: usize = 256;
 const AT_ONCE: usize = 32;
 
 /// The maximum number of blobs that are remembered because no member could give them. With more, the check is repeated.
-const LEFT_MAX: usize = 10_000;
+const UNCOPIED_MAX: usize = 10_000;
 
 /// The pause before the check is repeated, and after a page has failed.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
@@ -37,15 +37,15 @@ pub(crate) type FileCheck = oneshot::Receiver<BTreeSet<Digest>>;
 /// Begins to check all blobs that the ledger has now.
 pub(crate) fn begin(copies: &Arc<BlobCopies>) -> FileCheck {
     let (mut done, check) = oneshot::channel();
-    let own = copies.clone();
+    let task_copies = copies.clone();
     copies.member.runtime.spawn("cluster file check", async move {
-        let left = tokio::select! {
-            () = own.member.stopping.requested() => return,
+        let uncopied = tokio::select! {
+            () = task_copies.member.stopping.requested() => return,
             () = done.closed() => return,
-            left = check_all(&own).boxed() => left,
+            uncopied = check_all(&task_copies).boxed() => uncopied,
         };
         // A later check may have replaced this one.
-        let _ = done.send(left);
+        let _ = done.send(uncopied);
     });
     check
 }
@@ -57,10 +57,10 @@ async fn check_all(copies: &BlobCopies) -> BTreeSet<Digest> {
         job.begin_step("blobs checked", member.replica.view().totals().ok().map(|totals| totals.blobs));
         let start = read_cursor(copies).await;
         let clock = &member.runtime.clock;
-        let mut left = BTreeSet::new();
+        let mut uncopied = BTreeSet::new();
         let mut after = start.clone();
-        let mut saved = clock.monotonic();
-        let mut has_more_left = false;
+        let mut saved_at = clock.monotonic();
+        let mut has_overflowed = false;
         let mut has_wrapped = false;
         loop {
             let Some(page) = copies.check_page(after.as_ref()).await else {
@@ -68,12 +68,13 @@ async fn check_all(copies: &BlobCopies) -> BTreeSet<Digest> {
                 continue;
             };
             let failed = copies.copy_all(page.missing.into_iter().collect(), Some(&job)).await;
-            has_more_left |= left.len() + failed.len() > LEFT_MAX;
-            if !has_more_left {
-                left.extend(failed);
+            has_overflowed |= uncopied.len() + failed.len() > UNCOPIED_MAX;
+            if !has_overflowed {
+                uncopied.extend(failed);
             }
             job.advance(page.checked);
             after = page.last;
+            // At the end of the table, wrap around once. Then stop at the blob where the check started.
             match (&after, &start) {
                 (None, Some(_)) if !has_wrapped => has_wrapped = true,
                 (None, _) => break,
@@ -86,14 +87,14 @@ async fn check_all(copies: &BlobCopies) -> BTreeSet<Digest> {
                 }
                 _ => {}
             }
-            if clock.monotonic() >= saved + SAVE_EVERY {
+            if clock.monotonic() >= saved_at + SAVE_EVERY {
                 save_cursor(copies, after.clone()).await;
-                saved = clock.monotonic();
+                saved_at = clock.monotonic();
             }
         }
         save_cursor(copies, None).await;
-        if !has_more_left {
-            return left;
+        if !has_overflowed {
+            return uncopied;
         }
         member.pause(REPEAT_AFTER).await;
     }
@@ -103,8 +104,9 @@ async fn read_cursor(copies: &BlobCopies) -> Option<Digest> {
     let member = &copies.member;
     let disk = member.runtime.disk.clone();
     let path = copies.check_cursor.clone();
-    let bytes = member.runtime.blocking("read a cursor", move || read_file(&*disk, &path, 1024)).await;
-    Digest::parse(&String::from_utf8_lossy(&bytes.ok()?.ok()?)).ok()
+    let read = member.runtime.blocking("read a cursor", move || read_file(&*disk, &path, 1024)).await;
+    let Ok(Ok(bytes)) = read else { return None };
+    Digest::parse(&String::from_utf8_lossy(&bytes)).ok()
 }
 
 async fn save_cursor(copies: &BlobCopies, cursor: Option<Digest>) {
@@ -141,16 +143,18 @@ impl BlobCopies {
         let mut opening = Vec::new();
         for (digest, _) in page {
             let open = async move {
-                let is_here = match self.shares(&digest) {
-                    true => Ok(true),
-                    false => blobs.open(&digest).await.map(|blob| blob.is_some()),
+                let is_here = if self.shares(&digest) {
+                    Ok(true)
+                } else {
+                    blobs.open(&digest).await.map(|blob| blob.is_some())
                 };
                 (digest, is_here)
             };
             opening.push(open.boxed());
         }
         let opened: Vec<_> = stream::iter(opening).buffer_unordered(AT_ONCE).collect().await;
-        if checked > 1 && opened.iter().all(|(_, is_here)| is_here.is_err()) {
+        let is_store_away = checked > 1 && opened.iter().all(|(_, is_here)| is_here.is_err());
+        if is_store_away {
             return None;
         }
         let missing = opened.into_iter().filter(|(_, is_here)| *is_here != Ok(true));

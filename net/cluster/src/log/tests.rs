@@ -57,7 +57,7 @@ async fn append(log: &mut RaftLog, entries: Vec<RaftEntry>) {
         log.state.lock().committed.map(|id| mark_record(&Mark::Committed(id.into()))).into_iter().collect();
     records.extend(entries.iter().map(entry_record));
     entries.into_iter().for_each(|entry| log.state.lock().insert(entry));
-    log.write(Write { records, complete: false, done: Done::Told(told) }).await.unwrap();
+    log.write(Write { records, extent: Extent::Changes, done: Done::Caller(told) }).await.unwrap();
     done.await.unwrap().unwrap();
 }
 

@@ -30,6 +30,7 @@ pub(crate) struct Proposals {
 struct ProposedTickets {
     term: u64,
     known: HashSet<u64>,
+    /// The tickets of `known` with the times of their arrival, oldest first.
     latest: VecDeque<(Duration, u64)>,
 }
 
@@ -39,10 +40,11 @@ impl ProposedTickets {
         if self.term != term {
             *self = Self { term, ..Self::default() };
         }
-        while let Some((_, old)) =
-            self.latest.pop_front_if(|(at, _)| now.saturating_sub(*at) > REPEATED_WITHIN)
+        while let Some(&(received_at, expired)) = self.latest.front()
+            && now.saturating_sub(received_at) > REPEATED_WITHIN
         {
-            self.known.remove(&old);
+            self.latest.pop_front();
+            self.known.remove(&expired);
         }
         let is_new = self.known.insert(ticket);
         if is_new {

@@ -65,6 +65,7 @@ impl RaftMember {
             let voters =
                 members.voters.iter().flatten().filter(|id| **id != self.id && !skipped.contains(*id));
             let asking = voters.filter_map(|id| Some((*id, members.nodes.get(id)?)));
+            // Each request yields the id of its node if that node is too slow.
             let asking = asking.map(async |(id, node)| (!self.shows(node, index).await).then_some(id));
             for id in join_all(asking).await.into_iter().flatten() {
                 if self.visible.skipped.lock().insert(id) {
@@ -88,6 +89,7 @@ impl RaftMember {
         self.visible.skipped.lock().remove(&id);
     }
 
+    /// Whether a node confirms in time that it has applied the entries up to `index`.
     async fn shows(&self, node: &Node, index: u64) -> bool {
         let request = Request::Follow { applied: index };
         matches!(self.peers.ask(node, &request, &[], SHOWN_WITHIN).await, Ok(Answer::Done))

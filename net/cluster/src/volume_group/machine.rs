@@ -57,7 +57,7 @@ impl Saved {
     async fn save(self: &Arc<Self>, meta: Meta, state: Bytes) -> io::Result<()> {
         let this = self.clone();
         let save = move || {
-            let _alone = this.writing.lock();
+            let _guard = this.writing.lock();
             if this.get().is_some_and(|(saved, _)| saved.last_log_id >= meta.last_log_id) {
                 return Ok(());
             }

@@ -41,7 +41,7 @@ const UNAVAILABLE: ProblemKind = ProblemKind::warning(
     "check the disk of the data directory",
 );
 
-fn row(view: &View) -> Result<Option<String>, LedgerError> {
+fn founders_row(view: &View) -> Result<Option<String>, LedgerError> {
     view.row(FOUNDERS)
 }
 
@@ -51,7 +51,7 @@ fn change_row(before: Option<String>, after: Option<String>) -> Command {
 
 /// Removes the row of an earlier cluster from the ledger of a node that founds a new one.
 pub(crate) async fn forget_group(ledger: &dyn Ledger) -> Result<(), LedgerError> {
-    if let Some(founders) = row(&ledger.view()?)? {
+    if let Some(founders) = founders_row(&ledger.view()?)? {
         ledger.submit(change_row(Some(founders), None)).await?;
     }
     Ok(())
@@ -66,7 +66,8 @@ fn voters_of(members: Members) -> BTreeMap<u64, Node> {
 impl VolumeRaft {
     /// Whether the cluster has a group of volumes. That is assumed if the ledger cannot be read.
     pub(crate) fn has_volume_group(&self) -> bool {
-        self.member.volumes.group.initialized() || !matches!(row(&self.member.replica.view()), Ok(None))
+        self.member.volumes.group.initialized()
+            || !matches!(founders_row(&self.member.replica.view()), Ok(None))
     }
 
     /// Refuses while a member may know nothing of volumes.
@@ -83,7 +84,7 @@ impl VolumeRaft {
         if !self.member.leads() {
             return self.member.ask_leader(&Request::Volumes(VolumeRequest::Found)).await;
         }
-        let _alone = self.member.changing_members.lock().await;
+        let _guard = self.member.changing_members.lock().await;
         self.check_volume_releases()?;
         let founders = serde_json::to_string(&voters_of(self.member.members())).map_err(io::Error::from)?;
         // The command is refused if the row exists already.
@@ -93,7 +94,7 @@ impl VolumeRaft {
 
     /// Starts the raft once the group is founded. Returns whether it runs.
     pub(super) async fn enter_volume_group(&self) -> io::Result<bool> {
-        let Some(founders) = row(&self.member.replica.view()).map_err(io::Error::other)? else {
+        let Some(founders) = founders_row(&self.member.replica.view()).map_err(io::Error::other)? else {
             return Ok(false);
         };
         let founders: BTreeMap<u64, Node> = serde_json::from_str(&founders)?;
@@ -105,6 +106,7 @@ impl VolumeRaft {
         Ok(true)
     }
 
+    /// Waits until the group is founded and starts it. Then keeps its members equal to the ledger's, until the stop.
     pub(super) async fn keep_volume_group(self: Arc<Self>) {
         let mut applied = self.member.replica.applied();
         let reporter = self.member.runtime.reporter();
@@ -122,7 +124,7 @@ impl VolumeRaft {
         }
         while !self.member.stopping.is_requested() {
             if self.member.leads() && !self.volume_members_match() {
-                let _alone = self.member.changing_members.lock().await;
+                let _guard = self.member.changing_members.lock().await;
                 self.align_volume_members().await;
             }
             self.member.pause(COMPARE_EVERY).await;
@@ -137,13 +139,11 @@ impl VolumeRaft {
 
     /// Asks the leader of the group to take the voters of the ledger. The caller holds the lock for changes of members.
     pub(crate) async fn align_volume_members(&self) {
-        if !self.volume_members_match()
-            && let Err(why) = self
-                .ask_volume_leader(VolumeRequest::SetMembers(
-                    voters_of(self.member.members()).into_iter().collect(),
-                ))
-                .await
-        {
+        if self.volume_members_match() {
+            return;
+        }
+        let voters = voters_of(self.member.members()).into_iter().collect();
+        if let Err(why) = self.ask_volume_leader(VolumeRequest::SetMembers(voters)).await {
             tracing::debug!(%why, "cannot update the members of the raft group of volumes; retrying");
         }
     }
@@ -179,7 +179,8 @@ impl VolumeRaft {
         let others = self.member.others();
         let sent = Request::Volumes(request.clone());
         let here = self.answer_volumes(request, Vec::new()).map(|answer| answer.map(drop)).boxed();
-        let asking = others.values().map(|node| self.member.peers.order(node, &sent, 4 * CHANGE_MAX).boxed());
+        let asking =
+            others.values().map(|node| self.member.peers.execute_on(node, &sent, 4 * CHANGE_MAX).boxed());
         select_ok(asking.chain([here]).collect::<Vec<_>>()).await.map(drop)
     }
 
@@ -189,22 +190,24 @@ impl VolumeRaft {
         group: &Group,
         wanted: BTreeMap<u64, Node>,
     ) -> Result<(), MemberError> {
-        let _alone = group.changing_members.lock().await;
+        let _guard = group.changing_members.lock().await;
         let index = self.change_volume_members(group, ChangeMembers::SetNodes(wanted.clone())).await?;
         let members = group.members();
+        // The wanted nodes that may vote: the voters, and the learners that have caught up.
         let ready = || -> BTreeSet<u64> {
             let replicated = group.replicated();
-            let has_state = |id: &u64| replicated.iter().any(|(other, at)| other == id && *at >= index);
+            let has_state =
+                |id: &u64| replicated.iter().any(|(node, matched)| node == id && *matched >= index);
             wanted.keys().copied().filter(|id| members.is_voter(*id) || has_state(id)).collect()
         };
         let is_complete = self.member.wait_until(CHANGE_MAX, || ready().len() == wanted.len()).await;
-        let learners = members
+        let unwanted_learners = members
             .nodes
             .keys()
             .filter(|id| !wanted.contains_key(id) && !members.voters.iter().any(|set| set.contains(id)));
-        let learners: BTreeSet<u64> = learners.copied().collect();
-        if !learners.is_empty() {
-            self.change_volume_members(group, ChangeMembers::RemoveNodes(learners)).await?;
+        let unwanted_learners: BTreeSet<u64> = unwanted_learners.copied().collect();
+        if !unwanted_learners.is_empty() {
+            self.change_volume_members(group, ChangeMembers::RemoveNodes(unwanted_learners)).await?;
         }
         if members.voters != [ready()] {
             self.change_volume_members(group, ChangeMembers::ReplaceAllVoters(ready())).await?;
@@ -222,7 +225,7 @@ impl VolumeRaft {
             self.hand_volumes_over().await;
             return Err(MemberError::NotReady("the leadership must pass to another node first"));
         }
-        let _alone = group.changing_members.lock().await;
+        let _guard = group.changing_members.lock().await;
         let ids = BTreeSet::from([id]);
         let is_voter = group.members().voters.iter().any(|voters| voters.contains(&id));
         let change =

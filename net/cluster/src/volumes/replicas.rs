@@ -40,11 +40,11 @@ struct ClusterReplicas {
     id: u64,
     raft: Weak<VolumeRaft>,
     /// The member that sent the last file. It is asked first.
-    likeliest: AtomicU64,
+    preferred: AtomicU64,
 }
 
-pub(super) fn of(raft: &Arc<VolumeRaft>) -> Arc<dyn Replicas> {
-    Arc::new(ClusterReplicas { id: raft.member.id, raft: Arc::downgrade(raft), likeliest: AtomicU64::new(0) })
+pub(super) fn for_engine(raft: &Arc<VolumeRaft>) -> Arc<dyn Replicas> {
+    Arc::new(ClusterReplicas { id: raft.member.id, raft: Arc::downgrade(raft), preferred: AtomicU64::new(0) })
 }
 
 fn unavailable(why: impl std::fmt::Display) -> Error {
@@ -67,13 +67,16 @@ async fn quorum_of<'a, F>(members: &'a Members, attempt: impl Fn(u64, &'a Node) 
 where
     F: Future<Output = bool> + Send,
 {
-    let attempts = members.nodes.iter().map(|(id, node)| (*id, attempt(*id, node)));
-    let mut attempts: FuturesUnordered<_> =
-        attempts.map(|(id, attempt)| attempt.map(move |done| done.then_some(id))).collect();
-    let mut done = BTreeSet::new();
-    while let Some(id) = attempts.next().await {
-        done.extend(id);
-        if members.is_quorum(&done) {
+    let mut attempts = FuturesUnordered::new();
+    for (&id, node) in &members.nodes {
+        attempts.push(attempt(id, node).map(move |has_succeeded| (id, has_succeeded)));
+    }
+    let mut succeeded = BTreeSet::new();
+    while let Some((id, has_succeeded)) = attempts.next().await {
+        if has_succeeded {
+            succeeded.insert(id);
+        }
+        if members.is_quorum(&succeeded) {
             return true;
         }
     }
@@ -94,7 +97,7 @@ impl VolumeRaft {
                 clock.sleep(CHECK_AFTER).await;
                 let members = self.member.members();
                 let answers = quorum_of(&members, |_, node| {
-                    self.member.look_at(node).map(|seen| seen.is_some()).boxed()
+                    self.member.status_of(node).map(|seen| seen.is_some()).boxed()
                 })
                 .boxed();
                 if timeout(clock, QUORUM_WITHIN, answers).await != Ok(true) {
@@ -149,11 +152,11 @@ impl VolumeRaft {
                     .inspect_err(|why| tracing::debug!(%why, "the leader did not accept a command for volumes; retrying"))
                     .ok()?;
                 if !is_repeatable {
-                    self.reach_volumes(group, index, APPLIED_WITHIN).await.ok()?;
+                    self.wait_volumes_applied(group, index, APPLIED_WITHIN).await.ok()?;
                 }
                 outcome
             };
-            let replaced = async {
+            let leader_changed = async {
                 while group.leader() == leader {
                     self.member.runtime.clock.sleep(RETRY_AFTER).await;
                 }
@@ -162,7 +165,7 @@ impl VolumeRaft {
             let outcome = tokio::select! {
                 biased;
                 outcome = offered => outcome,
-                () = replaced => None,
+                () = leader_changed => None,
             };
             // Prefer the ticket's outcome, which is that of the first time the command was applied. The ticket has none
             // if this node has installed a snapshot instead.
@@ -230,7 +233,7 @@ impl Replicas for ClusterReplicas {
 
     async fn save_state(&self) -> Result<(), Error> {
         let is_saved = self.running()?.save_applied_volumes().await;
-        is_saved.then_some(()).ok_or_else(|| unavailable("the catalog of volumes was not saved in time"))
+        if is_saved { Ok(()) } else { Err(unavailable("the catalog of volumes was not saved in time")) }
     }
 
     async fn submit(&self, command: Bytes, is_repeatable: bool) -> Result<Outcome, Error> {
@@ -238,7 +241,7 @@ impl Replicas for ClusterReplicas {
         raft.with_quorum(COMMAND_MAX, raft.submit_to_volumes(command, is_repeatable).boxed()).await
     }
 
-    async fn catch_up(&self, nothing: Bytes) -> Result<(), Error> {
+    async fn catch_up(&self, empty_command: Bytes) -> Result<(), Error> {
         let raft = self.running()?;
         let follows = async {
             while raft.member.check().is_err() && !raft.has_volume_group() {
@@ -247,7 +250,7 @@ impl Replicas for ClusterReplicas {
             Ok(())
         };
         raft.with_quorum(COMMAND_MAX, follows).await?;
-        if raft.has_volume_group() { self.submit(nothing, false).await.map(drop) } else { Ok(()) }
+        if raft.has_volume_group() { self.submit(empty_command, false).await.map(drop) } else { Ok(()) }
     }
 
     async fn spread(&self, files: &[ChunkId]) -> Result<(), Error> {
@@ -263,7 +266,7 @@ impl Replicas for ClusterReplicas {
             async move {
                 // This node counts at once: it has already made the files durable.
                 while id != raft.member.id
-                    && raft.member.peers.order(node, request, TRANSFER_MAX).await.is_err()
+                    && raft.member.peers.execute_on(node, request, TRANSFER_MAX).await.is_err()
                 {
                     raft.member.runtime.clock.sleep(CHECK_AFTER).await;
                 }
@@ -271,8 +274,8 @@ impl Replicas for ClusterReplicas {
             }
             .boxed()
         });
-        let held = held.map(|held| {
-            held.then_some(()).ok_or_else(|| unavailable("the node does not have the volumes yet"))
+        let held = held.map(|is_held| {
+            if is_held { Ok(()) } else { Err(unavailable("the node does not have the volumes yet")) }
         });
         raft.with_quorum(TRANSFER_MAX, held.boxed()).await
     }
@@ -280,19 +283,18 @@ impl Replicas for ClusterReplicas {
     async fn fetch(&self, file: ChunkId) -> Result<Bytes, Error> {
         let raft = self.running()?;
         let mut others: Vec<_> = raft.member.others().into_iter().collect();
-        others.sort_by_key(|(id, _)| *id == self.likeliest.load(Ordering::Relaxed));
+        // The preferred member sorts last, so it is popped first.
+        others.sort_by_key(|(id, _)| *id == self.preferred.load(Ordering::Relaxed));
         let raft = &*raft;
         let mut asking = FuturesUnordered::new();
         let mut problems = Vec::new();
         loop {
-            asking.extend(
-                others
-                    .pop()
-                    .map(|(id, node)| async move { (raft.fetch_from(&node, file).await, id, node) }.boxed()),
-            );
+            if let Some((id, node)) = others.pop() {
+                asking.push(async move { (raft.fetch_from(&node, file).await, id, node) }.boxed());
+            }
             match timeout(&*raft.member.runtime.clock, HEDGE_AFTER, asking.next()).await {
                 Ok(Some((Ok(bytes), id, _))) => {
-                    self.likeliest.store(id, Ordering::Relaxed);
+                    self.preferred.store(id, Ordering::Relaxed);
                     return Ok(bytes);
                 }
                 Ok(Some((Err(error), _, node))) => problems.push(format!("{}: {error}", node.name)),

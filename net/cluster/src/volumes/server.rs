@@ -42,7 +42,7 @@ impl Group {
 
 impl VolumeRaft {
     /// Waits until this node has applied the entries of the group up to `index`.
-    pub(super) async fn reach_volumes(
+    pub(super) async fn wait_volumes_applied(
         &self,
         group: &Group,
         index: u64,
@@ -70,20 +70,20 @@ impl VolumeRaft {
                 .get()
                 .ok_or(MemberError::NotReady("the node does not have the volumes yet"))
         };
-        let led = || {
+        let group_as_leader = || {
             group()
                 .ok()
                 .filter(|group| group.is_led_by(self.member.id))
                 .ok_or(MemberError::NotReady("the volumes have no leader at present"))
         };
-        let part = || parts.first().cloned().ok_or(MemberError::Protocol("the request has no content"));
+        let first_part = || parts.first().cloned().ok_or(MemberError::Protocol("the request has no content"));
         let answer = match request {
             VolumeRequest::Raft(request) => match *request {
                 Request::Install { vote, progress, .. } => {
                     let last_membership = progress.membership()?;
                     let meta =
                         SnapshotMeta { last_log_id: progress.applied.map(LogId::from), last_membership };
-                    let snapshot = Snapshot { meta, snapshot: State::Volumes(part()?) };
+                    let snapshot = Snapshot { meta, snapshot: State::Volumes(first_part()?) };
                     let installed = group()?.raft.install_full_snapshot(vote.into(), snapshot).await;
                     Answer::Installed { vote: installed.map_err(MemberError::raft)?.vote.into() }
                 }
@@ -97,16 +97,17 @@ impl VolumeRaft {
                 Answer::Done
             }
             VolumeRequest::SetMembers(nodes) => {
-                Box::pin(self.set_volume_members(led()?, nodes.into_iter().collect())).await?;
+                Box::pin(self.set_volume_members(group_as_leader()?, nodes.into_iter().collect())).await?;
                 Answer::Done
             }
             VolumeRequest::RemoveMember(id) => {
-                Box::pin(self.drop_volume_member(led()?, id)).await?;
+                Box::pin(self.drop_volume_member(group_as_leader()?, id)).await?;
                 Answer::Done
             }
             VolumeRequest::Propose { ticket } => {
-                let mut waiting = led()?.tickets.ticket(ticket);
-                let appended = led()?.append(self.member.id, Proposal { ticket, record: part()? });
+                let mut waiting = group_as_leader()?.tickets.ticket(ticket);
+                let appended =
+                    group_as_leader()?.append(self.member.id, Proposal { ticket, record: first_part()? });
                 let index = timeout(&*self.member.runtime.clock, APPLIED_WITHIN, appended)
                     .await
                     .map_err(|_| MemberError::NotReady("the command was not committed in time"))??;
@@ -116,21 +117,21 @@ impl VolumeRaft {
                 Answer::Applied { index, outcome }
             }
             VolumeRequest::Hold { files, applied } => {
-                self.reach_volumes(group()?, applied, APPLIED_WITHIN).await?;
+                self.wait_volumes_applied(group()?, applied, APPLIED_WITHIN).await?;
                 engine.hold(&files).await?;
                 Answer::Done
             }
             VolumeRequest::Fetch(file) => {
-                return Ok((
-                    Answer::Done,
-                    vec![engine.file(file).await.ok_or(MemberError::NotReady("it lacks the chunk"))?],
-                ));
+                let bytes = engine.file(file).await.ok_or(MemberError::NotReady("it lacks the chunk"))?;
+                return Ok((Answer::Done, vec![bytes]));
             }
-            VolumeRequest::Call { name, token } => match engine.answer_call(&name, token, part()?).await {
-                Ok(response) => return Ok((Answer::Done, vec![response])),
-                Err(Error::LeaseLost(_)) => Answer::LeaseLost,
-                Err(error) => return Err(error.into()),
-            },
+            VolumeRequest::Call { name, token } => {
+                match engine.answer_call(&name, token, first_part()?).await {
+                    Ok(response) => return Ok((Answer::Done, vec![response])),
+                    Err(Error::LeaseLost(_)) => Answer::LeaseLost,
+                    Err(error) => return Err(error.into()),
+                }
+            }
         };
         Ok((answer, Vec::new()))
     }
