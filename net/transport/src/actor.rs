@@ -132,7 +132,7 @@ pub(crate) fn behaviour(
     relay_client: Option<relay::client::Behaviour>,
     http: HttpStreams,
 ) -> io::Result<Behaviour> {
-    let own = peer_of(&settings.key.id());
+    let own_peer = peer_of(&settings.key.id());
     let paths = NonZeroUsize::new(PATHS).expect("not 0");
     let mut config = kad::Config::new(KADEMLIA);
     config
@@ -147,7 +147,7 @@ pub(crate) fn behaviour(
         .set_provider_publication_interval(None)
         .set_replication_interval(None)
         .set_publication_interval(None);
-    let mut kademlia = kad::Behaviour::with_config(own, Records::new(own), config);
+    let mut kademlia = kad::Behaviour::with_config(own_peer, Records::new(own_peer), config);
     kademlia.set_mode(Some(if settings.is_cache { kad::Mode::Client } else { kad::Mode::Server }));
     let public = settings.key.libp2p().public();
     let identify = identify::Config::new("/dockless/1".to_owned(), public)
@@ -159,7 +159,7 @@ pub(crate) fn behaviour(
     let mdns = |enable_ipv6: bool| {
         let listens = settings.listen.iter().any(|address| address.is_ipv6() == enable_ipv6);
         let config = mdns::Config { enable_ipv6, ..mdns::Config::default() };
-        (settings.mdns && listens).then(|| mdns::tokio::Behaviour::new(config, own)).transpose()
+        (settings.mdns && listens).then(|| mdns::tokio::Behaviour::new(config, own_peer)).transpose()
     };
     let relay = relay::Config {
         max_circuit_bytes: 0,
@@ -176,8 +176,8 @@ pub(crate) fn behaviour(
         mdns_v6: mdns(true)?.into(),
         stream: libp2p_stream::Behaviour::new(),
         http,
-        relay: relay::Behaviour::new(own, relay),
-        hole_punching: relay_client.is_some().then(|| dcutr::Behaviour::new(own)).into(),
+        relay: relay::Behaviour::new(own_peer, relay),
+        hole_punching: relay_client.is_some().then(|| dcutr::Behaviour::new(own_peer)).into(),
         relay_client: relay_client.into(),
     })
 }
@@ -206,6 +206,7 @@ impl Retry {
 /// A running lookup.
 struct Find {
     found: mpsc::Sender<NodeId>,
+    /// The members that the lookup has found so far.
     named: HashSet<NodeId>,
 }
 
@@ -229,7 +230,7 @@ pub(crate) struct Actor {
     retries: BTreeMap<NodeId, Retry>,
     bootstrap: Retry,
     /// The schedule for searching for more members.
-    acquaintance: Retry,
+    member_search: Retry,
     links: HashMap<PeerId, Vec<Link>>,
     streams: libp2p_stream::Control,
     /// The schedule for asking members whether they can connect to this node, and their responses.
@@ -269,12 +270,12 @@ impl Actor {
         // Connections are closed only by agreement, because any other disconnect means that the member is gone.
         let config = swarm::Config::with_executor(Executor(runtime.spawn.clone()))
             .with_idle_connection_timeout(Duration::from_secs(24 * 3600));
-        let own = peer_of(&settings.key.id());
+        let own_peer = peer_of(&settings.key.id());
         Self {
             streams: behaviour.streams(),
-            swarm: Swarm::new(transport, behaviour, own, config),
+            swarm: Swarm::new(transport, behaviour, own_peer, config),
             bootstrap: Retry::at_once(),
-            acquaintance: Retry::at_once(),
+            member_search: Retry::at_once(),
             links: HashMap::new(),
             dial_back: Retry::at_once(),
             dialled_back: FuturesUnordered::new(),
@@ -327,10 +328,10 @@ impl Actor {
         loop {
             tokio::select! {
                 request = requests.recv() => match request {
-                    Some(request) => self.carry_out(request),
+                    Some(request) => self.execute(request),
                     None => return,
                 },
-                event = self.swarm.select_next_some() => self.note(event),
+                event = self.swarm.select_next_some() => self.on_swarm_event(event),
                 Some((peer, reached)) = self.dialled_back.next() => {
                     if reached == Some(false) {
                         self.listen_through(peer);
@@ -349,7 +350,7 @@ impl Actor {
         }
     }
 
-    fn carry_out(&mut self, request: Command) {
+    fn execute(&mut self, request: Command) {
         let kademlia = &mut self.swarm.behaviour_mut().kademlia;
         match request {
             Command::Provide(key) => {
@@ -376,24 +377,26 @@ impl Actor {
         }
     }
 
-    fn note(&mut self, event: SwarmEvent<BehaviourEvent>) {
+    fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
-                self.connected(&peer_id, connection_id, &endpoint);
+                self.on_connected(&peer_id, connection_id, &endpoint);
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, num_established, .. } => {
-                self.disconnected(&peer_id, connection_id);
+                self.on_disconnected(&peer_id, connection_id);
                 if num_established == 0 {
                     self.reaching.remove(&peer_id);
-                    self.lost(&peer_id);
+                    self.on_member_gone(&peer_id);
                 }
             }
             SwarmEvent::Behaviour(BehaviourEvent::Relay(event)) => self.on_relay_event(&event),
             SwarmEvent::ListenerClosed { listener_id, reason, addresses } => {
-                addresses.iter().for_each(|address| self.addresses.remove(address));
+                for address in &addresses {
+                    self.addresses.remove(address);
+                }
                 if let Some(relay) = self.relays.remove(&listener_id) {
                     let error = reason.as_ref().err().map(field::display);
-                    tracing::info!(member = logged(&relay), error, "the connection to a relay was lost");
+                    tracing::info!(member = short_id(&relay), error, "the connection to a relay was lost");
                     // A relay that refuses this node is not asked again immediately.
                     if reason.is_ok() {
                         self.dial_back = Retry::at_once();
@@ -403,7 +406,10 @@ impl Actor {
             SwarmEvent::Behaviour(BehaviourEvent::RelayClient(
                 relay::client::Event::ReservationReqAccepted { relay_peer_id, renewal: false, .. },
             )) => {
-                tracing::info!(member = logged(&relay_peer_id), "this node is behind a NAT and uses a relay");
+                tracing::info!(
+                    member = short_id(&relay_peer_id),
+                    "this node is behind a NAT and uses a relay"
+                );
                 self.has_new_relay = true;
             }
             SwarmEvent::Behaviour(BehaviourEvent::HolePunching(dcutr::Event { remote_peer_id, result })) => {
@@ -414,7 +420,7 @@ impl Actor {
                 if let Some(socket) = socket_address(&address)
                     && !self.settings.advertise.contains(&socket)
                 {
-                    self.shared.addresses.lock().retain(|own| *own != socket);
+                    self.shared.addresses.lock().retain(|known| *known != socket);
                 }
                 self.addresses.remove(&address);
             }
@@ -423,7 +429,7 @@ impl Actor {
                 info,
                 ..
             })) => {
-                self.identified(&peer_id, info);
+                self.on_identified(&peer_id, info);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Ping(ping::Event { peer, result: Ok(took), .. })) => {
                 let now_ms = self.runtime.clock.unix_ms();
@@ -460,7 +466,7 @@ impl Actor {
                     self.settings.lookups.ended.inc();
                     self.settings.lookups.requests.inc_by(stats.num_requests().into());
                 }
-                self.answer(id, result, step.last);
+                self.on_query_result(id, result, step.last);
             }
             SwarmEvent::OutgoingConnectionError { error: DialError::LocalPeerId { address }, .. } => {
                 if let Some(address) = socket_address(&address) {
@@ -476,7 +482,7 @@ impl Actor {
                     self.dial(obtained, socket_address(address).into_iter().map(multiaddr).collect());
                 }
                 if let Some(peer) = peer_id {
-                    self.not_reached(&peer);
+                    self.on_dial_failed(&peer);
                 }
             }
             _ => {}
@@ -521,12 +527,14 @@ impl Actor {
             self.swarm.remove_external_address(address);
         }
         *self.shared.announced.lock() = chosen.iter().filter_map(socket_address).collect();
-        chosen.into_iter().for_each(|address| self.swarm.add_external_address(address));
+        for address in chosen {
+            self.swarm.add_external_address(address);
+        }
         let peers: Vec<PeerId> = self.swarm.connected_peers().copied().collect();
         self.swarm.behaviour_mut().identify.push(peers);
     }
 
-    fn connected(&mut self, peer: &PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
+    fn on_connected(&mut self, peer: &PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
         let address = socket_address(endpoint.get_remote_address());
         let links = self.links.entry(*peer).or_default();
         // If there is also a relayed connection, the direct one may come from hole punching. Its address then works
@@ -544,11 +552,17 @@ impl Actor {
         let is_relayed = links.iter().all(|link| link.is_relayed);
         let now_ms = self.runtime.clock.unix_ms();
         let dialled = if is_plain_dial { address } else { None };
-        if self.with_member(peer, |member| member.on_connection(dialled, is_relayed, now_ms)) == Some(true) {
-            self.acquaintance = Retry::at_once();
+        let was_lost = self.with_member(peer, |member| member.on_connection(dialled, is_relayed, now_ms));
+        if was_lost == Some(true) {
+            self.member_search = Retry::at_once();
             let address = address.map(field::display);
-            tracing::info!(member = logged(peer), address, is_relayed, "a member of the swarm is connected");
-            self.shared.tell();
+            tracing::info!(
+                member = short_id(peer),
+                address,
+                is_relayed,
+                "a member of the swarm is connected"
+            );
+            self.shared.notify_member_change();
         }
         if let Some(node) = node_of(peer) {
             self.retries.remove(&node);
@@ -556,7 +570,7 @@ impl Actor {
         }
     }
 
-    fn disconnected(&mut self, peer: &PeerId, id: ConnectionId) {
+    fn on_disconnected(&mut self, peer: &PeerId, id: ConnectionId) {
         let Some(links) = self.links.get_mut(peer) else { return };
         links.retain(|link| link.id != id);
         let is_relayed = !links.is_empty() && links.iter().all(|link| link.is_relayed);
@@ -566,7 +580,8 @@ impl Actor {
         self.with_member(peer, |member| member.relayed = is_relayed);
     }
 
-    fn identified(&mut self, peer: &PeerId, info: identify::Info) {
+    /// Takes a member's description of itself, and adds its addresses to the Kademlia table.
+    fn on_identified(&mut self, peer: &PeerId, info: identify::Info) {
         if let Some(ip) = socket_address(&info.observed_addr).map(|address| address.ip())
             && self.addresses.confirm(ip)
         {
@@ -591,7 +606,7 @@ impl Actor {
         });
         self.reaching.remove(peer);
         if is_new == Some(true) {
-            self.shared.tell();
+            self.shared.notify_member_change();
         }
         if !info.protocols.contains(&KADEMLIA) {
             self.swarm.behaviour_mut().kademlia.remove_peer(peer);
@@ -623,7 +638,7 @@ impl Actor {
             })
     }
 
-    fn answer(&mut self, id: QueryId, result: QueryResult, last: bool) {
+    fn on_query_result(&mut self, id: QueryId, result: QueryResult, is_last: bool) {
         match result {
             QueryResult::GetProviders(Ok(GetProvidersOk::FoundProviders { providers, .. })) => {
                 if let Some(find) = self.finds.get_mut(&id) {
@@ -653,11 +668,12 @@ impl Actor {
             }
             _ => {}
         }
-        if last {
+        if is_last {
             self.finds.remove(&id);
         }
     }
 
+    /// The periodic work of the node.
     async fn tick(&mut self) {
         let now = self.runtime.clock.monotonic();
         self.ticks += 1;
@@ -669,19 +685,21 @@ impl Actor {
             )]
             self.swarm.behaviour_mut().kademlia.store_mut().sweep(Instant::now());
         }
+
+        // Dial lost members, neighbours on the LAN and the bootstrap names, each when its retry is due.
         let lost: Vec<(NodeId, Vec<SocketAddr>)> = {
             let members = self.shared.members();
             let lost = members.values().filter(|member| !member.is_reachable());
             lost.map(|member| (member.node, member.addresses.clone())).collect()
         };
-        let nobody = self.swarm.connected_peers().next().is_none();
+        let is_alone = self.swarm.connected_peers().next().is_none();
         let neighbours = self.missing_neighbours();
         self.retries.retain(|node, _| neighbours.contains(node) || lost.iter().any(|(lost, _)| lost == node));
-        let latest = now + RETRY_FEW_MAX.max(Duration::from_secs(lost.len() as u64));
+        let latest_retry = now + RETRY_FEW_MAX.max(Duration::from_secs(lost.len() as u64));
         for (node, addresses) in lost {
             let retry = self.retries.entry(node).or_insert_with(Retry::at_once);
             if retry.is_due(now, &self.runtime) {
-                retry.at = retry.at.min(latest);
+                retry.at = retry.at.min(latest_retry);
                 self.dial(&peer_of(&node), addresses.into_iter().map(multiaddr).collect());
             }
         }
@@ -693,19 +711,23 @@ impl Actor {
         if self.bootstrap.at <= now && !self.settings.bootstrap.is_empty() {
             // A name may lead to other members than the connected ones, so it is looked up occasionally even if there
             // are connections.
-            self.bootstrap.at = now + if nobody { RETRY_MIN } else { RETRY_MAX };
+            self.bootstrap.at = now + if is_alone { RETRY_MIN } else { RETRY_MAX };
             self.dial_names().await;
         }
+
+        // Maintain relays and connections.
         self.ask_to_be_dialled(now);
         self.close_needless_circuits(now);
         self.balance_links(now);
+
         // Two members that joined at the same time may have missed each other in the first search.
         let has_few = self.shared.members().values().filter(|member| member.is_reachable()).count() < FEW;
         let kademlia = &mut self.swarm.behaviour_mut().kademlia;
-        if std::mem::take(&mut self.has_new_relay) {
+        if self.has_new_relay {
+            self.has_new_relay = false;
             // An error means that no other member is known.
             let _ = kademlia.bootstrap();
-        } else if has_few && !nobody && self.acquaintance.is_due(now, &self.runtime) {
+        } else if has_few && !is_alone && self.member_search.is_due(now, &self.runtime) {
             // One lookup is enough to reach `FEW` members. A bootstrap would run a lookup for each bucket.
             kademlia.get_closest_peers(peer_of(&self.settings.key.id()));
         }
@@ -782,19 +804,20 @@ impl Actor {
             };
             let mut addresses: Vec<SocketAddr> = addresses.collect();
             // Rotate the list, so that each node and each attempt starts at a different address.
-            let first = (self.position.0 as usize).wrapping_add(self.ticks as usize * NAMED_DIALS_MAX);
-            let first = first.checked_rem(addresses.len()).unwrap_or(0);
-            addresses.rotate_left(first);
+            let rotation = (self.position.0 as usize).wrapping_add(self.ticks as usize * NAMED_DIALS_MAX);
+            let start = rotation.checked_rem(addresses.len()).unwrap_or(0);
+            addresses.rotate_left(start);
             for address in addresses.into_iter().take(NAMED_DIALS_MAX) {
                 if self.shared.addresses.lock().contains(&address) {
                     continue;
                 }
                 named.push(address);
                 names_others |= !self.shared.own_key_at.lock().contains_key(&address);
-                let known = self.shared.members();
-                let is_known =
-                    known.values().any(|member| member.is_reachable() && member.addresses.contains(&address));
-                drop(known);
+                let members = self.shared.members();
+                let is_known = members
+                    .values()
+                    .any(|member| member.is_reachable() && member.addresses.contains(&address));
+                drop(members);
                 if !is_known {
                     // If this leads to a connected member, the handshake detects it.
                     let _ = self.swarm.dial(DialOpts::unknown_peer_id().address(multiaddr(address)).build());
@@ -815,9 +838,10 @@ impl Actor {
         let missing =
             found.filter_map(node_of).filter(|node| !members.get(node).is_some_and(Member::is_reachable));
         let missing: HashSet<NodeId> = missing.collect();
-        let wanted =
-            LINKS_MAX.saturating_sub(members.values().filter(|member| member.is_reachable()).count());
-        table::closest(self.position, missing.into_iter().map(|node| (node, position_of_node(&node))), wanted)
+        let reachable = members.values().filter(|member| member.is_reachable()).count();
+        let wanted = LINKS_MAX.saturating_sub(reachable);
+        let candidates = missing.into_iter().map(|node| (node, position_of_node(&node)));
+        table::closest(self.position, candidates, wanted)
     }
 
     /// Connects to a node on the same LAN, at the address that it announced. Both nodes discover each other at the
@@ -847,6 +871,7 @@ impl Actor {
         let node = node_of(peer)?;
         let mut members = self.shared.members();
         if !members.contains_key(&node) && members.len() >= MEMBERS_MAX {
+            // The table is full, so evict members to make room.
             let usage = self.shared.usage.lock();
             let known = members.values().map(|member| Known {
                 node: member.node,
@@ -869,6 +894,6 @@ impl Actor {
 }
 
 /// The short id of a member, as a field of a log line.
-fn logged(peer: &PeerId) -> Option<impl tracing::Value> {
+fn short_id(peer: &PeerId) -> Option<impl tracing::Value> {
     node_of(peer).map(field::debug)
 }

@@ -35,8 +35,13 @@ pub(crate) struct OwnAddresses {
 impl OwnAddresses {
     pub(crate) fn new(advertised: &[SocketAddr]) -> Self {
         let advertised = advertised.iter().copied().map(multiaddr).collect();
-        let (listening, confirmed, chosen) = Default::default();
-        Self { advertised, listening, confirmed, chosen, has_changed: true }
+        Self {
+            advertised,
+            listening: Vec::new(),
+            confirmed: HashSet::new(),
+            chosen: Vec::new(),
+            has_changed: true,
+        }
     }
 
     pub(crate) fn add(&mut self, address: Multiaddr) {
@@ -49,17 +54,22 @@ impl OwnAddresses {
     }
 
     pub(crate) fn remove(&mut self, address: &Multiaddr) {
-        self.listening.retain(|own| own != address);
+        self.listening.retain(|known| known != address);
         self.has_changed = true;
     }
 
     /// Records that a member sees this node at `ip`. Returns true if this node listens there and it was not yet
     /// confirmed.
     pub(crate) fn confirm(&mut self, ip: IpAddr) -> bool {
-        let is_own = || self.listening.iter().filter_map(socket_address).any(|own| own.ip() == ip);
-        let is_news = !self.confirmed.contains(&ip) && is_own() && self.confirmed.insert(ip);
-        self.has_changed |= is_news;
-        is_news
+        if self.confirmed.contains(&ip) {
+            return false;
+        }
+        let is_own = self.listening.iter().filter_map(socket_address).any(|socket| socket.ip() == ip);
+        if is_own {
+            self.confirmed.insert(ip);
+            self.has_changed = true;
+        }
+        is_own
     }
 
     pub(crate) fn are_few(&self) -> bool {
@@ -68,28 +78,37 @@ impl OwnAddresses {
 
     /// The addresses that were announced so far, and those to announce now; `None` if they are the same.
     pub(crate) fn choose(&mut self) -> Option<(Vec<Multiaddr>, Vec<Multiaddr>)> {
-        if !std::mem::take(&mut self.has_changed) {
+        if !self.has_changed {
             return None;
         }
+        self.has_changed = false;
+
         let (loopback, mut direct): (Vec<SocketAddr>, Vec<SocketAddr>) =
-            self.listening.iter().filter_map(socket_address).partition(|own| own.ip().is_loopback());
-        let mut crowds: HashMap<u128, usize> = HashMap::new();
-        direct.iter().for_each(|own| *crowds.entry(network(own.ip())).or_default() += 1);
+            self.listening.iter().filter_map(socket_address).partition(|address| address.ip().is_loopback());
+        let mut network_sizes: HashMap<u128, usize> = HashMap::new();
+        for socket in &direct {
+            *network_sizes.entry(network(socket.ip())).or_default() += 1;
+        }
         // Prefer confirmed addresses, then networks with few local addresses: a real interface has only a few.
-        let rank = |own: &SocketAddr| {
-            if self.confirmed.contains(&own.ip()) { 0 } else { crowds[&network(own.ip())] }
+        let rank = |address: &SocketAddr| {
+            if self.confirmed.contains(&address.ip()) { 0 } else { network_sizes[&network(address.ip())] }
         };
         direct.sort_by_key(rank);
         if direct.first().is_some_and(|best| rank(best) <= DIRECT_MAX) {
-            direct.retain(|own| rank(own) <= DIRECT_MAX);
+            direct.retain(|address| rank(address) <= DIRECT_MAX);
         }
         direct.truncate(DIRECT_MAX.saturating_sub(self.advertised.len()));
+
         let sockets = direct.into_iter().chain(loopback.into_iter().take(LOOPBACK_MAX)).map(multiaddr);
         let mut chosen = self.advertised.clone();
-        chosen.extend(sockets.filter(|own| !self.advertised.contains(own)));
-        let relayed = self.listening.iter().rev().filter(|own| socket_address(own).is_none());
+        chosen.extend(sockets.filter(|address| !self.advertised.contains(address)));
+        let relayed = self.listening.iter().rev().filter(|address| socket_address(address).is_none());
         chosen.extend(relayed.take(RELAYED_MAX).cloned());
-        (chosen != self.chosen).then(|| (std::mem::replace(&mut self.chosen, chosen.clone()), chosen))
+        if chosen == self.chosen {
+            return None;
+        }
+        let before = std::mem::replace(&mut self.chosen, chosen.clone());
+        Some((before, chosen))
     }
 }
 

@@ -74,23 +74,24 @@ impl Certificates {
         let private = pkcs8(key.seed());
         let own_key = KeyPair::from_pkcs8_der_and_sign_algo(&private, &PKCS_ED25519).map_err(failed)?;
         let name = name_of(secret);
-        let mut own = CertificateParams::new(vec![name.clone()]).map_err(failed)?;
-        own.extended_key_usages =
+        let mut params = CertificateParams::new(vec![name.clone()]).map_err(failed)?;
+        params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let own = own.signed_by(&own_key, &issuer).map_err(failed)?.der().clone();
-        Self::configure(root, &own, &private, name).map_err(|error| CertificateError(error.to_string()))
+        let certificate = params.signed_by(&own_key, &issuer).map_err(failed)?.der().clone();
+        Self::configure(root, &certificate, &private, name)
+            .map_err(|error| CertificateError(error.to_string()))
     }
 
     fn configure(
         root: CertificateDer<'static>,
-        own: &CertificateDer<'static>,
+        certificate: &CertificateDer<'static>,
         key: &PrivatePkcs8KeyDer<'static>,
         name: String,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let mut roots = RootCertStore::empty();
         roots.add(root)?;
         let roots = Arc::new(roots);
-        let chain = || vec![own.clone()];
+        let chain = || vec![certificate.clone()];
         let key = || PrivateKeyDer::Pkcs8(key.clone_key());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build()?;
         let mut server = ServerConfig::builder_with_provider(provider())

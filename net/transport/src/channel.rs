@@ -69,7 +69,7 @@ impl SecureChannel {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let stream = self.client.connect(self.name.clone(), socket).await?;
-        let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(nameless)?;
+        let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(missing_node_id)?;
         Ok((node, Box::new(stream)))
     }
 
@@ -82,7 +82,7 @@ impl SecureChannel {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let stream = self.server.accept(socket).await?;
-        let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(nameless)?;
+        let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(missing_node_id)?;
         Ok((node, Box::new(stream)))
     }
 
@@ -105,7 +105,7 @@ impl SecureChannel {
         let unknown = || io::Error::new(io::ErrorKind::PermissionDenied, "the node has another secret");
         let index = channels.iter().position(is_meant).ok_or_else(unknown)?;
         let stream = start.into_stream(channels[index].server.config().clone()).await?;
-        let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(nameless)?;
+        let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(missing_node_id)?;
         Ok(Accepted::Member(index, node, Box::new(stream)))
     }
 }
@@ -116,7 +116,7 @@ impl std::fmt::Debug for SecureChannel {
     }
 }
 
-fn nameless() -> io::Error {
+fn missing_node_id() -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, "the certificate does not contain a node id")
 }
 

@@ -38,7 +38,9 @@ impl CongestionControl {
     pub(crate) fn on_ping(&self, addresses: &[SocketAddr], took: Duration) {
         if self.is_agent && took <= NEAR_WITHIN {
             let now = self.clock.monotonic();
-            addresses.iter().for_each(|address| self.near.insert(address.ip().to_canonical(), now));
+            for address in addresses {
+                self.near.insert(address.ip().to_canonical(), now);
+            }
         }
     }
 

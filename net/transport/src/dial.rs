@@ -34,8 +34,8 @@ pub(crate) async fn direct(
     addresses: &[SocketAddr],
 ) -> io::Result<(SocketAddr, PeerStream)> {
     let mut error = io::Error::new(io::ErrorKind::NotFound, "no address of the node is known");
-    let attempts = addresses.iter().zip(0_u32..).map(|(address, place)| async move {
-        clock.sleep(NEXT_AFTER * place).await;
+    let attempts = addresses.iter().zip(0_u32..).map(|(address, rank)| async move {
+        clock.sleep(NEXT_AFTER * rank).await;
         let connecting = timeout(clock, CONNECT_MAX, connect(tls, congestion, node, *address));
         let connected = connecting.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         connected.map(|stream| (*address, stream))

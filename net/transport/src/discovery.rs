@@ -54,7 +54,13 @@ pub struct Discovery {
     links: Arc<dyn Links>,
     shared: Arc<Shared>,
     introduced: Arc<Lru<NodeId, Member>>,
-    secrets: Arc<(Secret, Vec<Former>)>,
+    secrets: Arc<Secrets>,
+}
+
+/// The secret of the swarm, and those that it has replaced.
+struct Secrets {
+    current: Secret,
+    former: Vec<Former>,
 }
 
 impl std::fmt::Debug for Discovery {
@@ -95,9 +101,9 @@ impl Discovery {
         transport: impl FnOnce(Secure) -> Boxed<(PeerId, StreamMuxerBox)>,
     ) -> Result<(Self, Incoming), StartError> {
         let (http, guests, incoming) = transport::incoming();
-        let (table, handle) = Self::prepare(runtime, &settings, http, guests);
+        let (table, build_handle) = Self::prepare(runtime, &settings, http, guests);
         let links = Libp2pLinks::start(runtime, settings, table, listen, relay, transport).await?;
-        Ok((handle(Arc::new(links)), incoming))
+        Ok((build_handle(Arc::new(links)), incoming))
     }
 
     /// Like [`Discovery::start`], without libp2p.
@@ -110,8 +116,8 @@ impl Discovery {
         start: &StartLinks,
     ) -> Result<(Self, Incoming), StartError> {
         let (http, guests, incoming) = transport::incoming();
-        let (table, handle) = Self::prepare(runtime, &settings, http, guests);
-        Ok((handle(start(runtime, settings, table)?), incoming))
+        let (table, build_handle) = Self::prepare(runtime, &settings, http, guests);
+        Ok((build_handle(start(runtime, settings, table)?), incoming))
     }
 
     /// Returns the table to which the `Links` report, and a function that builds the handle from the started `Links`.
@@ -155,7 +161,7 @@ impl Discovery {
             clock: runtime.clock.clone(),
         };
         let introduced = Arc::new(Lru::new(INTRODUCED_MAX));
-        let secrets = Arc::new((settings.secret.clone(), settings.former.clone()));
+        let secrets = Arc::new(Secrets { current: settings.secret.clone(), former: settings.former.clone() });
         (table, move |links| Self { own, instance, runtime, links, shared, introduced, secrets })
     }
 
@@ -198,7 +204,7 @@ impl Discovery {
         let before = members.len();
         members.retain(|_, member| member.connected || !has_left(member));
         if members.len() < before {
-            self.shared.tell();
+            self.shared.notify_member_change();
         }
     }
 
@@ -207,12 +213,16 @@ impl Discovery {
     pub async fn connect_to_own_key(&self) -> Vec<PeerStream> {
         let mut addresses = Vec::new();
         for (address, is_new) in self.shared.own_key_at.lock().iter_mut() {
-            addresses.extend(std::mem::take(is_new).then_some(*address));
+            if *is_new {
+                *is_new = false;
+                addresses.push(*address);
+            }
         }
         let mut streams = Vec::new();
         for address in addresses {
-            let dialled = self.links.dial(self.own, &[address]).await;
-            streams.extend(dialled.ok().map(|(_, stream)| stream));
+            if let Ok((_, stream)) = self.links.dial(self.own, &[address]).await {
+                streams.push(stream);
+            }
         }
         streams
     }
@@ -341,12 +351,13 @@ impl Discovery {
 
     async fn ask_about_secret_at(&self, address: SocketAddr, member: NodeId) -> Option<SecretReport> {
         use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
-        let (current, former) = &*self.secrets;
+        let Secrets { current, former } = &*self.secrets;
         let shared = former.iter().filter(|former| former.members.contains(&member));
+        // `None` stands for the current secret, which is asked about first.
         for former in [None].into_iter().chain(shared.map(Some)) {
             match self.links.successor(address, former.map_or(current, |former| &former.secret)).await {
                 Ok((node, text))
-                    if !text.is_empty() && former.is_none_or(|one| one.members.contains(&node)) =>
+                    if !text.is_empty() && former.is_none_or(|former| former.members.contains(&node)) =>
                 {
                     let (note, successor) = text.split_once('\n').unwrap_or(("", &text));
                     let note = note.to_owned();
@@ -374,30 +385,29 @@ impl Discovery {
     /// If the member cannot be reached.
     pub async fn connect(&self, node: &NodeId) -> io::Result<PeerStream> {
         let mut member = self.member(node);
-        if member
-            .as_ref()
-            .is_none_or(|member| member.idle || member.addresses.is_empty() && !member.connected)
-        {
+        let must_reach = match &member {
+            Some(member) => member.idle || (member.addresses.is_empty() && !member.connected),
+            None => true,
+        };
+        if must_reach {
             self.reach(node).await;
             member = self.member(node);
         }
-        let (addresses, relayed, connected) = member
-            .map_or_else(Default::default, |member| (member.addresses, member.relayed, member.connected));
+        let is_relayed = member.as_ref().is_some_and(|member| member.relayed);
+        let is_connected = member.as_ref().is_some_and(|member| member.connected);
+        let addresses = member.map(|member| member.addresses).unwrap_or_default();
+
+        // Try a direct connection, unless the member is behind a NAT or a recent attempt has failed.
         let clock = &self.runtime.clock;
-        let is_only_way = relayed || {
-            let until = self
-                .shared
-                .routes
-                .lock()
-                .get(node)
-                .map(|route| route.only_way_until_ms.load(Ordering::Relaxed));
-            connected && until.is_some_and(|until| millis(clock.monotonic()) < until)
+        let skips_direct = is_relayed || {
+            let until_ms = self.shared.skip_direct_until_ms(node);
+            is_connected && until_ms.is_some_and(|until_ms| millis(clock.monotonic()) < until_ms)
         };
-        let failed = if is_only_way {
+        let failed = if skips_direct {
             io::Error::new(io::ErrorKind::NotConnected, "the node is behind a NAT")
         } else {
             let dialling = self.links.dial(*node, &addresses);
-            let dialled = if connected {
+            let dialled = if is_connected {
                 timeout(&**clock, DIRECT_WITHIN, dialling)
                     .await
                     .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
@@ -414,13 +424,15 @@ impl Discovery {
                 Err(failed) => failed,
             }
         };
+
+        // Fall back to a stream within the libp2p connection.
         if !self.member(node).is_some_and(|member| member.connected) {
             return Err(failed);
         }
         let stream = self.open_stream(node).await.map_err(|_| failed)?;
-        if !is_only_way && let Some(route) = self.shared.routes.lock().get(node) {
+        if !skips_direct && let Some(route) = self.shared.routes.lock().get(node) {
             let until = clock.monotonic() + INDIRECT_FOR;
-            route.only_way_until_ms.store(millis(until), Ordering::Relaxed);
+            route.skip_direct_until_ms.store(millis(until), Ordering::Relaxed);
         }
         Ok(stream)
     }
@@ -458,9 +470,9 @@ impl Discovery {
 
 /// Leaves out the wildcard address of an IP version of which this machine has no address. Its listener would never
 /// become ready.
-fn usable(listen: &[SocketAddr], own: &[IpAddr]) -> Result<Vec<SocketAddr>, StartError> {
+fn usable(listen: &[SocketAddr], own_ips: &[IpAddr]) -> Result<Vec<SocketAddr>, StartError> {
     let is_usable = |address: &SocketAddr| {
-        !address.ip().is_unspecified() || own.iter().any(|own| own.is_ipv6() == address.is_ipv6())
+        !address.ip().is_unspecified() || own_ips.iter().any(|ip| ip.is_ipv6() == address.is_ipv6())
     };
     let usable: Vec<_> = listen.iter().copied().filter(is_usable).collect();
     match listen.first() {

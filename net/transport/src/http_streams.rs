@@ -41,7 +41,7 @@ pub(crate) struct Handler {
 }
 
 impl HttpStreams {
-    fn of(&self, peer: &PeerId) -> Handler {
+    fn handler_for(&self, peer: &PeerId) -> Handler {
         Handler { node: node_of(peer), streams: self.clone() }
     }
 }
@@ -57,7 +57,7 @@ impl NetworkBehaviour for HttpStreams {
         _: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
-        Ok(self.of(&peer))
+        Ok(self.handler_for(&peer))
     }
 
     fn handle_established_outbound_connection(
@@ -68,7 +68,7 @@ impl NetworkBehaviour for HttpStreams {
         _: Endpoint,
         _: PortUse,
     ) -> Result<Handler, ConnectionDenied> {
-        Ok(self.of(&peer))
+        Ok(self.handler_for(&peer))
     }
 
     fn on_swarm_event(&mut self, _: FromSwarm<'_>) {}
@@ -115,7 +115,8 @@ impl ConnectionHandler for Handler {
         };
         let Some(node) = self.node else { return };
         let HttpStreams { http, clock, shared } = &self.streams;
-        let incoming = IncomingStream { node, address: None, stream: shared.watch(clock, &node, stream) };
+        let incoming =
+            IncomingStream { node, address: None, stream: shared.track_route(clock, &node, stream) };
         if http.try_send(incoming).is_err() {
             // The server is overloaded, so drop the stream: the sender then tries another member.
             tracing::debug!(?node, "dropped a connection of a member: too many are waiting");

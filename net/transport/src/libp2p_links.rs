@@ -52,20 +52,20 @@ impl Libp2pLinks {
         transport: impl FnOnce(Secure) -> Boxed<(PeerId, StreamMuxerBox)>,
     ) -> Result<Self, StartError> {
         let MemberTable { description, incoming: http, guests, shared, clock } = table;
-        let other = |error: &dyn std::fmt::Display| StartError::Other(error.to_string());
+        let start_error = |error: &dyn std::fmt::Display| StartError::Other(error.to_string());
         let certificates =
-            Certificates::new(&settings.secret, &settings.key).map_err(|error| other(&error))?;
+            Certificates::new(&settings.secret, &settings.key).map_err(|error| start_error(&error))?;
         let mut former = Vec::new();
-        for one in &settings.former {
+        for replaced in &settings.former {
             let certificates =
-                Certificates::new(&one.secret, &settings.key).map_err(|error| other(&error))?;
-            former.push((certificates, one.clone()));
+                Certificates::new(&replaced.secret, &settings.key).map_err(|error| start_error(&error))?;
+            former.push((certificates, replaced.clone()));
         }
         let former = Arc::new(former);
         let secure = Secure {
             certificates: certificates.clone(),
             http: http.clone(),
-            guest_acceptor: GuestAcceptor::of_member(&settings).map_err(|error| other(&error))?,
+            guest_acceptor: GuestAcceptor::of_member(&settings).map_err(|error| start_error(&error))?,
             guests,
             former: former.clone(),
             note: settings.note.clone(),
@@ -74,21 +74,22 @@ impl Libp2pLinks {
         };
         let http = HttpStreams { http, clock: clock.clone(), shared: shared.clone() };
         let behaviour =
-            actor::behaviour(&settings, description, relay, http).map_err(|error| other(&error))?;
+            actor::behaviour(&settings, description, relay, http).map_err(|error| start_error(&error))?;
         let streams = behaviour.streams();
-        let asking = streams.clone().accept(DIAL_BACK).map_err(|error| other(&error))?;
-        let leaving = streams.clone().accept(PARTING).map_err(|error| other(&error))?;
+        let dial_back_requests = streams.clone().accept(DIAL_BACK).map_err(|error| start_error(&error))?;
+        let parting_requests = streams.clone().accept(PARTING).map_err(|error| start_error(&error))?;
         let (commands, requests) = mpsc::channel(COMMANDS_MAX);
         let actor = Actor::new(runtime.clone(), settings, behaviour, transport(secure), shared.clone());
-        let actor = Box::pin(actor.listen(listen)).await.map_err(|error| other(&error))?;
+        let actor = Box::pin(actor.listen(listen)).await.map_err(|error| start_error(&error))?;
         let (stop, stopping) = shutdown();
         let running = Box::pin(actor.run(requests));
         runtime.spawn("discovery", async move {
             select(running, pin!(stopping.requested())).await;
         });
-        let answering = dial_back::answer(asking, clock.clone(), certificates.clone(), shared.clone());
+        let answering =
+            dial_back::answer(dial_back_requests, clock.clone(), certificates.clone(), shared.clone());
         runtime.spawn("members that ask to be dialled", answering);
-        runtime.spawn("unused connections", parting::answer(leaving, clock.clone(), shared.clone()));
+        runtime.spawn("unused connections", parting::answer(parting_requests, clock.clone(), shared.clone()));
         Ok(Self { clock, certificates, former, commands, streams, shared, stop })
     }
 }
@@ -105,7 +106,7 @@ impl Links for Libp2pLinks {
     fn open_stream(&self, node: NodeId) -> BoxFuture<'_, io::Result<PeerStream>> {
         Box::pin(async move {
             let opened = self.streams.clone().open_stream(peer_of(&node), HTTP_OVER_LIBP2P).await;
-            Ok(self.shared.watch(&self.clock, &node, opened.map_err(io::Error::other)?))
+            Ok(self.shared.track_route(&self.clock, &node, opened.map_err(io::Error::other)?))
         })
     }
 

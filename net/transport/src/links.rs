@@ -99,8 +99,9 @@ impl MemberTable {
         let mut members = self.shared.members();
         let member = members.entry(node).or_insert_with(|| Member { met_ms: now_ms, ..Member::new(node) });
         let was_lost = member.on_connection(Some(address), false, now_ms);
-        if member.on_description(description, &[address], now_ms) || was_lost {
-            self.shared.tell();
+        let has_changed = member.on_description(description, &[address], now_ms);
+        if has_changed || was_lost {
+            self.shared.notify_member_change();
         }
     }
 
@@ -128,9 +129,10 @@ impl MemberTable {
     pub fn on_state(&self, node: NodeId, is_connected: bool) {
         let mut members = self.shared.members();
         let Some(member) = members.get_mut(&node) else { return };
-        (member.connected, member.seen_ms) = (is_connected, self.clock.unix_ms());
+        member.connected = is_connected;
+        member.seen_ms = self.clock.unix_ms();
         if !is_connected {
-            self.shared.tell();
+            self.shared.notify_member_change();
         }
     }
 }

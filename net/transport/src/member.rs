@@ -175,9 +175,13 @@ impl Member {
         self.is_described &= self.connected;
         if was_lost {
             self.begin_session(now_ms);
-            (self.protocol, self.instance) = (0, 0);
+            self.protocol = 0;
+            self.instance = 0;
         }
-        (self.connected, self.idle, self.relayed, self.seen_ms) = (true, false, is_relayed, now_ms);
+        self.connected = true;
+        self.idle = false;
+        self.relayed = is_relayed;
+        self.seen_ms = now_ms;
         if let Some(address) = address {
             self.reached_at(address);
         }
@@ -186,16 +190,16 @@ impl Member {
 
     /// Records what the member says about itself. Returns whether it is new, has restarted or has moved.
     pub(crate) fn on_description(&mut self, agent: &str, addresses: &[SocketAddr], now_ms: u64) -> bool {
-        let before = self.instance;
+        let instance_before = self.instance;
         let was_unknown = self.protocol == 0;
         self.describe(agent);
         // The member restarted before its old connection timed out, or while it was idle.
-        if before != 0 && before != self.instance {
+        if instance_before != 0 && instance_before != self.instance {
             self.begin_session(now_ms);
         }
-        let before_addresses = self.addresses.clone();
+        let addresses_before = self.addresses.clone();
         self.announces(addresses);
-        was_unknown || before != self.instance || before_addresses != self.addresses
+        was_unknown || instance_before != self.instance || addresses_before != self.addresses
     }
 
     fn begin_session(&mut self, now_ms: u64) {
@@ -207,7 +211,10 @@ impl Member {
         self.upstreams.clear();
         self.zone.clear();
         self.shares_accounts = false;
-        (self.protocol, self.instance, self.is_cache, self.is_described) = (1, 0, false, true);
+        self.protocol = 1;
+        self.instance = 0;
+        self.is_cache = false;
+        self.is_described = true;
         for word in agent.split(' ') {
             match word.split_once('=') {
                 Some(("name", name)) => self.name = plain(name),

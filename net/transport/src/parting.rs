@@ -19,7 +19,10 @@ const AT_ONCE: usize = 64;
 
 /// Asks a member whether the connection may be closed; `false` also if it does not answer.
 pub(crate) async fn ask(clock: &dyn Clock, mut streams: libp2p_stream::Control, peer: PeerId) -> bool {
-    let asked = async { streams.open_stream(peer, PARTING).await.ok()?.compat().read_u8().await.ok() };
+    let asked = async {
+        let mut stream = streams.open_stream(peer, PARTING).await.ok()?.compat();
+        stream.read_u8().await.ok()
+    };
     timeout(clock, PARTED_WITHIN, asked).await == Ok(Some(1))
 }
 

@@ -46,18 +46,19 @@ impl Records {
     }
 
     /// Makes space for a record of `provider`: drops a record of the member with the most, if that member has more than
-    /// `provider`.
+    /// `provider`. Returns whether it has dropped one.
     fn make_room(&mut self, provider: &PeerId) -> bool {
         let own_share = self.keys_of.get(provider).map_or(0, BTreeSet::len);
         let Some((greediest, keys)) = self.keys_of.iter().max_by_key(|(_, keys)| keys.len()) else {
             return false;
         };
-        let key = if keys.len() > own_share + 1 { keys.first().cloned() } else { None };
-        let greediest = *greediest;
-        if let Some(key) = &key {
-            self.remove_provider(&RecordKey::new(key), &greediest);
+        if keys.len() <= own_share + 1 {
+            return false;
         }
-        key.is_some()
+        let Some(key) = keys.first().cloned() else { return false };
+        let greediest = *greediest;
+        self.remove_provider(&RecordKey::new(&key), &greediest);
+        true
     }
 
     /// Deletes expired records. The library only does so for keys that are requested.
@@ -117,15 +118,17 @@ impl RecordStore for Records {
             self.own.insert(record.key.clone(), record);
             return Ok(());
         }
-        let known = self.foreign.get_mut(&record.key);
-        if let Some(known) =
-            known.and_then(|known| known.iter_mut().find(|known| known.provider == record.provider))
+        if let Some(records) = self.foreign.get_mut(&record.key)
+            && let Some(known) = records.iter_mut().find(|known| known.provider == record.provider)
         {
             *known = record;
             return Ok(());
         }
-        let of_key = self.foreign.get(&record.key).map_or(0, Vec::len);
-        if of_key >= OF_KEY_MAX || (self.count >= self.foreign_max && !self.make_room(&record.provider)) {
+        let providers_of_key = self.foreign.get(&record.key).map_or(0, Vec::len);
+        if providers_of_key >= OF_KEY_MAX {
+            return Err(Error::MaxProvidedKeys);
+        }
+        if self.count >= self.foreign_max && !self.make_room(&record.provider) {
             return Err(Error::MaxProvidedKeys);
         }
         self.keys_of.entry(record.provider).or_default().insert(record.key.to_vec());
@@ -140,7 +143,8 @@ impl RecordStore for Records {
         self.answers.set(self.answers.get().wrapping_add(NAMED_MAX));
         let after = &foreign[begin..];
         let before = &foreign[..begin];
-        self.own.get(key).into_iter().chain(after.iter().chain(before).take(NAMED_MAX)).cloned().collect()
+        let selection = after.iter().chain(before).take(NAMED_MAX);
+        self.own.get(key).into_iter().chain(selection).cloned().collect()
     }
 
     fn provided(&self) -> Self::ProvidedIter<'_> {

@@ -78,7 +78,7 @@ pub(crate) struct Route {
     /// When data was last sent or received.
     used_ms: AtomicU64,
     /// Until when no direct connection is tried, because the last attempt failed.
-    pub(crate) only_way_until_ms: AtomicU64,
+    pub(crate) skip_direct_until_ms: AtomicU64,
 }
 
 pub(crate) fn millis(time: Duration) -> u64 {
@@ -92,13 +92,23 @@ impl Shared {
         (used_ms > 0).then(|| Duration::from_millis(used_ms))
     }
 
+    /// Until when no direct connection to a member is tried; `None` without a route.
+    pub(crate) fn skip_direct_until_ms(&self, node: &NodeId) -> Option<u64> {
+        self.routes.lock().get(node).map(|route| route.skip_direct_until_ms.load(Ordering::Relaxed))
+    }
+
     /// Forgets the route to a member that has disconnected.
     pub(crate) fn forget_route(&self, node: &NodeId) {
         self.routes.lock().remove(node);
     }
 
     /// Wraps a stream to or from a member, so that its reads and writes update the time at which the route was used.
-    pub(crate) fn watch(&self, clock: &Arc<dyn Clock>, node: &NodeId, stream: libp2p::Stream) -> PeerStream {
+    pub(crate) fn track_route(
+        &self,
+        clock: &Arc<dyn Clock>,
+        node: &NodeId,
+        stream: libp2p::Stream,
+    ) -> PeerStream {
         let route = self.routes.lock().entry(*node).or_default().clone();
         let clock = clock.clone();
         let note = move |bytes: &[u8]| {
@@ -131,7 +141,7 @@ impl Shared {
     }
 
     /// Notifies subscribers that a member arrived, restarted or was lost.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify_member_change(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
 }

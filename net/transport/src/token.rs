@@ -97,11 +97,8 @@ fn has_port(address: &str) -> bool {
 /// The address of a member, with a port; `None` if it is invalid. IPv6 addresses with a port need brackets.
 #[must_use]
 pub fn with_port(address: &str) -> Option<String> {
-    let sane = |text: &str| {
-        !text.is_empty()
-            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte))
-    };
-    if !sane(address) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);
+    if address.is_empty() || !address.bytes().all(is_allowed) {
         return None;
     }
     if let Ok(ip) = address.trim_start_matches('[').trim_end_matches(']').parse::<std::net::Ipv6Addr>() {
@@ -120,10 +117,11 @@ impl<const IS_CLUSTER: bool> fmt::Display for JoinToken<IS_CLUSTER> {
         write!(f, "{}{}", Self::KIND.prefix(), hex::encode(&checked))?;
         let omitted = if IS_CLUSTER { String::new() } else { format!(":{PORT}") };
         let shown = self.addresses.iter().map(|address| address.strip_suffix(&omitted).unwrap_or(address));
-        match shown.collect::<Vec<_>>().join(",") {
-            addresses if addresses.is_empty() && !IS_CLUSTER => Ok(()),
-            addresses => write!(f, "@{addresses}"),
+        let addresses = shown.collect::<Vec<_>>().join(",");
+        if addresses.is_empty() && !IS_CLUSTER {
+            return Ok(());
         }
+        write!(f, "@{addresses}")
     }
 }
 
@@ -143,9 +141,11 @@ impl<const IS_CLUSTER: bool> FromStr for JoinToken<IS_CLUSTER> {
         let (digits, addresses) = rest.split_once('@').unwrap_or((rest, ""));
         let damaged = TokenError::Damaged(Self::KIND);
         let bytes = hex::decode(&digits.to_ascii_lowercase()).ok_or(damaged)?;
-        let checked =
-            bytes.split_first_chunk::<SECRET_BYTES>().filter(|(secret, check)| *check == checksum(*secret));
-        let secret = Secret(*checked.ok_or(damaged)?.0);
+        let (secret, check) = bytes.split_first_chunk::<SECRET_BYTES>().ok_or(damaged)?;
+        if *check != checksum(secret) {
+            return Err(damaged);
+        }
+        let secret = Secret(*secret);
         let addresses = addresses.split(',');
         let addresses: Result<_, _> = if IS_CLUSTER {
             addresses.map(|address| has_port(address).then(|| address.to_owned()).ok_or(damaged)).collect()

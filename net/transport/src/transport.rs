@@ -103,11 +103,13 @@ pub(crate) fn limit_waiting(socket: &TcpStream) {
 }
 
 impl Secure {
+    /// Runs the TLS handshake, and returns the connection if it is for libp2p. A connection for another protocol is
+    /// served or passed on here, and libp2p gets an error in its place.
     async fn upgrade<S>(self, socket: S, point: ConnectedPoint) -> io::Result<Connected>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let unknown =
+        let missing_node_id =
             || io::Error::new(io::ErrorKind::PermissionDenied, "the certificate does not contain a node id");
         // For hole punching both nodes dial, and one of them takes the role of the server.
         if matches!(point, ConnectedPoint::Dialer { role_override: Endpoint::Dialer, .. }) {
@@ -117,13 +119,15 @@ impl Secure {
                 self.bootstrap.note_handshake(address, connected.as_ref().err());
             }
             let stream = connected?;
-            let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(unknown)?;
+            let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(missing_node_id)?;
             let muxer = yamux::Config::default()
                 .upgrade_outbound(stream.compat(), "")
                 .err_into::<io::Error>()
                 .await?;
             return Ok((peer_of(&node), StreamMuxerBox::new(muxer)));
         }
+
+        // This node is the server. The client may be a guest, a node with a replaced secret, or a member.
         let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         if GuestAcceptor::is_meant(&hello.client_hello()) {
             let address = socket_address(point.get_remote_address()).map(|address| address.ip());
@@ -137,13 +141,13 @@ impl Secure {
             self.former.iter().find(|(certificates, _)| certificates.name.to_str() == name)
         {
             let stream = hello.into_stream(certificates.former_server.clone()).await?;
-            return Err(tell_successor(stream, Some(former), &self.note).await);
+            return Err(answer_about_secret(stream, Some(former), &self.note).await);
         }
         let stream = hello.into_stream(self.certificates.server).await?;
         let (_, session) = stream.get_ref();
-        let node = node_behind(session.peer_certificates()).ok_or_else(unknown)?;
+        let node = node_behind(session.peer_certificates()).ok_or_else(missing_node_id)?;
         if session.alpn_protocol() == Some(NOTE_PROTOCOL) {
-            return Err(tell_successor(stream, None, &self.note).await);
+            return Err(answer_about_secret(stream, None, &self.note).await);
         }
         if session.alpn_protocol() == Some(HTTP_PROTOCOL) {
             let address = socket_address(point.get_remote_address());
@@ -162,23 +166,28 @@ impl Secure {
 
 /// Answers a question about the current secret or a `former` one. The connection cannot
 /// be used for anything else, so this returns the error that ends it.
-async fn tell_successor<S>(mut stream: TlsStream<S>, former: Option<&Former>, note: &SecretNote) -> io::Error
+async fn answer_about_secret<S>(
+    mut stream: TlsStream<S>,
+    former: Option<&Former>,
+    note: &SecretNote,
+) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let node = node_behind(stream.get_ref().1.peer_certificates());
     let text = match former {
+        // An earlier release expects only the new token.
         Some(former) if stream.get_ref().1.alpn_protocol() != Some(NOTE_PROTOCOL) => {
             node.filter(|node| former.members.contains(node)).map(|_| former.successor.clone())
         }
         _ => node.and_then(|node| note.response(&node, former)),
     };
     if let Some(text) = text {
-        let told = async {
+        let send = async {
             stream.write_all(text.as_bytes()).await?;
             stream.shutdown().await
         };
-        if let Err(error) = told.await {
+        if let Err(error) = send.await {
             return error;
         }
     }

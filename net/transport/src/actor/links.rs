@@ -45,18 +45,19 @@ impl Actor {
         reaching.waiting.push(done);
         reaching.may_search = !reaching.is_searching && (contact.uses_relay || contact.addresses.is_empty());
         if contact.addresses.is_empty() {
-            self.not_reached(&peer);
+            self.on_dial_failed(&peer);
         }
         self.dial(&peer, contact.addresses.iter().copied().map(multiaddr).collect());
     }
 
     /// Handles a failed attempt to connect: starts a lookup of the member if that is allowed, or else gives up.
-    pub(super) fn not_reached(&mut self, peer: &PeerId) {
+    pub(super) fn on_dial_failed(&mut self, peer: &PeerId) {
         if self.swarm.is_connected(peer) {
             return;
         }
         if let Some(reaching) = self.reaching.get_mut(peer) {
-            if std::mem::take(&mut reaching.may_search) {
+            if reaching.may_search {
+                reaching.may_search = false;
                 reaching.is_searching = true;
                 // The lookup ends at the member itself, and thus connects to it.
                 self.swarm.behaviour_mut().kademlia.get_closest_peers(*peer);
@@ -66,20 +67,25 @@ impl Actor {
             }
         }
         self.reaching.remove(peer);
-        if node_of(peer)
-            .is_some_and(|node| self.shared.members().get(&node).is_some_and(|member| member.idle))
-        {
-            self.lost(peer);
+        let Some(node) = node_of(peer) else { return };
+        let is_idle = self.shared.members().get(&node).is_some_and(|member| member.idle);
+        if is_idle {
+            self.on_member_gone(peer);
         }
     }
 
     /// Closes surplus connections, and connects to idle members that this node relies on.
     pub(super) fn balance_links(&mut self, now: Duration) {
-        self.reaching.values_mut().for_each(|reaching| reaching.waiting.retain(|done| !done.is_closed()));
+        // End the attempts to connect for which nobody waits any more.
+        for reaching in self.reaching.values_mut() {
+            reaching.waiting.retain(|done| !done.is_closed());
+        }
         let given_up = self.reaching.extract_if(|_, reaching| reaching.waiting.is_empty());
         for (peer, _) in given_up.collect::<Vec<_>>() {
-            self.not_reached(&peer);
+            self.on_dial_failed(&peer);
         }
+
+        // Probe idle members.
         let needed = self.needed_members(now);
         for contact in self.members_to_probe(&needed) {
             let (done, reached) = oneshot::channel();
@@ -90,6 +96,8 @@ impl Actor {
                 let _ = dockless_runtime::timeout(&*clock, crate::shared::PARTED_WITHIN, reached).await;
             });
         }
+
+        // Ask members to close the surplus connections.
         let members = self.shared.members();
         let mut usage = self.shared.usage.lock();
         usage.needed = needed;
@@ -136,6 +144,7 @@ impl Actor {
         needed
     }
 
+    /// The idle members to connect to now: those that are needed or due for a probe, and at times the oldest one.
     fn members_to_probe(&self, needed: &HashSet<NodeId>) -> Vec<Contact> {
         let now_ms = self.runtime.clock.unix_ms();
         let members = self.shared.members();
@@ -149,8 +158,8 @@ impl Actor {
         };
         let due = idle.iter().filter(|member| {
             let unseen = Duration::from_millis(now_ms.saturating_sub(member.seen_ms));
-            needed.contains(&member.node)
-                || usage.watched.get(&member.node).copied().flatten().is_some_and(|every| unseen >= every)
+            let probe_interval = usage.watched.get(&member.node).copied().flatten();
+            needed.contains(&member.node) || probe_interval.is_some_and(|interval| unseen >= interval)
         });
         let due = due.chain(oldest).filter(|member| !self.reaching.contains_key(&peer_of(&member.node)));
         due.take(PROBED_AT_ONCE).map(|member| member.contact()).collect()
@@ -158,17 +167,19 @@ impl Actor {
 
     /// Marks a member as idle or lost after its last connection has ended, or after an idle member could not be
     /// reached.
-    pub(super) fn lost(&mut self, peer: &PeerId) {
+    pub(super) fn on_member_gone(&mut self, peer: &PeerId) {
         let Some(node) = node_of(peer) else { return };
         let now = self.runtime.clock.monotonic();
         let now_ms = self.runtime.clock.unix_ms();
-        let idle = self.shared.usage.lock().parting.remove(&node).is_some();
+        let is_idle = self.shared.usage.lock().parting.remove(&node).is_some();
         self.with_member(peer, |member| {
-            (member.connected, member.idle, member.seen_ms) = (false, idle, now_ms)
+            member.connected = false;
+            member.idle = is_idle;
+            member.seen_ms = now_ms;
         });
         self.shared.forget_route(&node);
         self.reservations.remove(peer);
-        if idle {
+        if is_idle {
             return;
         }
         if self.links.is_empty() {
@@ -177,6 +188,6 @@ impl Actor {
         }
         tracing::info!(member = ?node, "a member of the swarm disconnected");
         self.retries.insert(node, Retry { at: now + super::RETRY_MIN, ..Retry::at_once() });
-        self.shared.tell();
+        self.shared.notify_member_change();
     }
 }

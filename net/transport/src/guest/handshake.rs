@@ -36,7 +36,7 @@ fn protocol_of(issuer: &NodeId) -> Vec<u8> {
 }
 
 /// Derives the secret of the certificates that tell guests with the secret `guests` that their token was replaced.
-fn ending_secret(guests: &Secret) -> Secret {
+fn replaced_notice_secret(guests: &Secret) -> Secret {
     Secret(guests.derive("replaced"))
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct GuestAcceptor {
     server: Arc<ServerConfig>,
     issuer: NodeId,
     /// The TLS configurations for guests of replaced secrets, each with the [`protocol_of`] its issuer.
-    ended: Vec<(Vec<u8>, Arc<ServerConfig>)>,
+    replaced: Vec<(Vec<u8>, Arc<ServerConfig>)>,
 }
 
 impl GuestAcceptor {
@@ -65,7 +65,7 @@ impl GuestAcceptor {
         let issuer = Issuer::new(members);
         let mut server = (*Certificates::new(&issuer.guests, &issuer.key)?.server).clone();
         server.alpn_protocols = vec![PROTOCOL.to_vec()];
-        Ok(Self { server: Arc::new(server), issuer: issuer.id(), ended: Vec::new() })
+        Ok(Self { server: Arc::new(server), issuer: issuer.id(), replaced: Vec::new() })
     }
 
     /// Like `new`, but the acceptor also tells guests of the member's former secrets that their tokens were replaced.
@@ -73,9 +73,9 @@ impl GuestAcceptor {
         let mut acceptor = Self::new(&settings.secret)?;
         for issuer in settings.former.iter().map(|former| Issuer::new(&former.secret)) {
             let mut server =
-                (*Certificates::new(&ending_secret(&issuer.guests), &issuer.key)?.server).clone();
+                (*Certificates::new(&replaced_notice_secret(&issuer.guests), &issuer.key)?.server).clone();
             server.alpn_protocols = vec![PROTOCOL.to_vec()];
-            acceptor.ended.push((protocol_of(&issuer.id()), Arc::new(server)));
+            acceptor.replaced.push((protocol_of(&issuer.id()), Arc::new(server)));
         }
         Ok(acceptor)
     }
@@ -93,9 +93,11 @@ impl GuestAcceptor {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let named: Vec<Vec<u8>> =
+        let offered_protocols: Vec<Vec<u8>> =
             start.client_hello().alpn().into_iter().flatten().map(<[u8]>::to_vec).collect();
-        if let Some((_, server)) = self.ended.iter().find(|(protocol, _)| named.contains(protocol)) {
+        if let Some((_, server)) =
+            self.replaced.iter().find(|(protocol, _)| offered_protocols.contains(protocol))
+        {
             start.into_stream(server.clone()).await?;
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the guest token was replaced"));
         }
@@ -117,12 +119,12 @@ impl GuestToken {
             Certificates::new(&self.secret, key).map_err(|error| StartError::Other(error.to_string()))?;
         let mut client = (*certificates.http).clone();
         client.alpn_protocols = vec![PROTOCOL.to_vec(), protocol_of(&self.issuer)];
-        let ending_name = name_of(&ending_secret(&self.secret));
+        let replaced_notice_name = name_of(&replaced_notice_secret(&self.secret));
         let algorithms = client.crypto_provider().signature_verification_algorithms;
         client.dangerous().set_certificate_verifier(Arc::new(IssuerVerifier {
             issuer: self.issuer,
             algorithms,
-            ending_name,
+            replaced_notice_name,
             is_replaced,
         }));
         Ok(client)
@@ -134,20 +136,20 @@ impl GuestToken {
 struct IssuerVerifier {
     issuer: NodeId,
     algorithms: WebPkiSupportedAlgorithms,
-    ending_name: String,
+    replaced_notice_name: String,
     is_replaced: Arc<AtomicBool>,
 }
 
 impl ServerCertVerifier for IssuerVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if node_behind(Some(std::slice::from_ref(own))) == Some(self.issuer) {
+        if node_behind(Some(std::slice::from_ref(certificate))) == Some(self.issuer) {
             return Ok(ServerCertVerified::assertion());
         }
         Err(Error::General("the node is of another registry, or the guest token was replaced".to_owned()))
@@ -169,7 +171,7 @@ impl ServerCertVerifier for IssuerVerifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let valid = verify_tls13_signature(message, certificate, signature, &self.algorithms)?;
-        if has_name(certificate, &self.ending_name) {
+        if has_name(certificate, &self.replaced_notice_name) {
             self.is_replaced.store(true, Ordering::SeqCst);
             return Err(Error::General("the guest token was replaced".to_owned()));
         }
