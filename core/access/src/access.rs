@@ -154,7 +154,7 @@ impl Access {
             throttle: Throttle::new(runtime.clock.clone()),
             logouts: Logouts::default(),
             signer: Signer::new(&key),
-            counted: Family::default(),
+            login_results: Family::default(),
             runtime,
         };
         let Settings { service, token_server, .. } = settings;
@@ -233,7 +233,7 @@ impl Access {
     /// Registers the login counter.
     pub fn register(&self, metrics: &MetricRegistry) {
         if let Some(guard) = &self.prepared_guard {
-            metrics.register("logins", "Logins with a password, by result", guard.counted.clone());
+            metrics.register("logins", "Logins with a password, by result", guard.login_results.clone());
         }
     }
 
@@ -261,14 +261,13 @@ impl Access {
             Principal::Anonymous => None,
             Principal::User(name) => Some(name.as_ref()),
         };
+        let Some(guard) = self.guard() else { return true };
         // Allow the users of an external token server: it has authorised the name in the request, and knows no other
         // name of the repository.
-        let is_foreign =
-            |guard: &Guard| self.token_server.is_some() && user.is_some_and(|user| !guard.knows(user));
-        let may = |guard: &Guard| {
-            is_foreign(guard) || guard.by_name(user).is_entitled_by_name(repository, Action::Pull)
-        };
-        self.guard().is_none_or(may)
+        if self.token_server.is_some() && user.is_some_and(|user| !guard.knows(user)) {
+            return true;
+        }
+        guard.by_name(user).is_entitled_by_name(repository, Action::Pull)
     }
 
     /// The names of the mirrored registries.
@@ -278,7 +277,7 @@ impl Access {
 
     /// Whether a registry of this name has been mirrored since the start.
     pub fn has_mirrored(&self, name: &str) -> bool {
-        self.rules.load().settings.upstreams.iter().any(|one| one == name)
+        self.rules.load().settings.upstreams.iter().any(|upstream| upstream == name)
             || self.former_upstreams.load().contains(name)
     }
 
@@ -326,12 +325,12 @@ impl Access {
     ) -> Result<Caller, Refusal> {
         let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
         match credentials {
-            Credentials::None => Ok(guard.nobody(&*guard.accounts.current().await)),
+            Credentials::None => Ok(guard.anonymous_caller(&*guard.accounts.current().await)),
             Credentials::Basic { user, password } => guard.login(&user, &password, address).await,
             // A member without access control issued this token while accounts are being enabled across the cluster.
             // Treat the caller as anonymous.
             Credentials::Bearer(token) if token == OPEN_TOKEN => {
-                Ok(guard.nobody(&*guard.accounts.current().await))
+                Ok(guard.anonymous_caller(&*guard.accounts.current().await))
             }
             Credentials::Bearer(token) => {
                 if let Some(id) = secret::id(&token) {
@@ -342,7 +341,7 @@ impl Access {
                         let now = guard.now_s();
                         server
                             .verify(&token, &self.service, now)
-                            .map(|(claims, expired)| foreign(&claims, expired))
+                            .map(|(claims, expired)| foreign_token_caller(&claims, expired))
                     }
                     (claims, _) => guard.token_caller(claims?).await,
                 }
@@ -513,7 +512,7 @@ impl Access {
 }
 
 /// The caller for a token of an external token server. The token's scopes alone decide what the caller may do.
-fn foreign(claims: &SharedClaims, expired: bool) -> Caller {
+fn foreign_token_caller(claims: &SharedClaims, expired: bool) -> Caller {
     let user = Some(claims.sub.as_str()).filter(|user| !user.is_empty());
     Caller::of_token(
         user,

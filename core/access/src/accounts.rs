@@ -197,7 +197,7 @@ impl Accounts {
     /// As [`Accounts::current`], for code that cannot wait. Only the first call after a change reads the rows.
     pub(crate) fn current_blocking(&self) -> Arc<Directory> {
         let current = self.changed_store().and_then(|store| match store {
-            Some(store) => Ok(self.keep(Directory::load(&*store)?)),
+            Some(store) => Ok(self.cache(Directory::load(&*store)?)),
             None => Ok(self.loaded()),
         });
         current.unwrap_or_else(|problem| self.last_known(&problem))
@@ -215,21 +215,22 @@ impl Accounts {
         if self.changed_store()?.is_none() {
             return Ok(self.loaded());
         }
-        let earlier = self.reads_begun.load(Ordering::SeqCst);
-        let last_kept = self.reading.clone().lock_owned().await;
+        let reads_before = self.reads_begun.load(Ordering::SeqCst);
+        let last_cached_read = self.reading.clone().lock_owned().await;
         // Reuse a read that began after this request: it includes every change that the request must see.
         let Some(store) = self.changed_store()? else {
             return Ok(self.loaded());
         };
-        if *last_kept > earlier {
+        if *last_cached_read > reads_before {
             return Ok(self.loaded());
         }
-        let number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let read_number = self.reads_begun.fetch_add(1, Ordering::SeqCst) + 1;
         // The lock moves into the blocking task, so that cancelling this request cannot let a second read start.
-        let read = self.runtime.blocking("accounts", move || (Directory::load(&*store), last_kept)).await;
-        let (directory, mut last_kept) = read.map_err(RowError::store)?;
-        let directory = self.keep(directory?);
-        *last_kept = number;
+        let read =
+            self.runtime.blocking("accounts", move || (Directory::load(&*store), last_cached_read)).await;
+        let (directory, mut last_cached_read) = read.map_err(RowError::store)?;
+        let directory = self.cache(directory?);
+        *last_cached_read = read_number;
         Ok(directory)
     }
 
@@ -244,7 +245,7 @@ impl Accounts {
 
     /// Caches `directory`. If that overwrites newer rows from another request, the next request notices the old
     /// revision and reads again.
-    fn keep(&self, directory: Directory) -> Arc<Directory> {
+    fn cache(&self, directory: Directory) -> Arc<Directory> {
         let directory = Arc::new(directory);
         self.has_failed.store(false, Ordering::Relaxed);
         self.reporter.set(None);
@@ -272,7 +273,8 @@ impl Accounts {
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
     ) -> Result<T> {
-        Ok(self.apply(decide).await?.0)
+        let (answer, _is_changed) = self.apply(decide).await?;
+        Ok(answer)
     }
 
     fn store(&self) -> Result<&dyn AccountStore> {
@@ -289,12 +291,13 @@ impl Accounts {
         for _ in 0..ATTEMPTS_MAX {
             let directory = self.try_current().await?;
             let (rows, answer) = decide(&directory)?;
-            let change = |(key, after): (String, Option<String>)| {
+            let mut changes = Vec::new();
+            for (key, after) in rows {
                 let before = directory.rows.rows.get(&key).cloned();
-                RowChange { key, before, after }
-            };
-            let changes: Vec<_> =
-                rows.into_iter().map(change).filter(|one| one.before != one.after).collect();
+                if before != after {
+                    changes.push(RowChange { key, before, after });
+                }
+            }
             let is_changed = !changes.is_empty();
             if !is_changed || store.change(changes).await? {
                 return Ok((answer, is_changed));
@@ -306,9 +309,9 @@ impl Accounts {
     /// The users: all for an administrator, else only the caller.
     pub async fn users(&self, caller: &Caller) -> Result<Vec<(String, User)>> {
         let directory = self.try_current().await?;
-        let seen =
+        let is_visible =
             |name: &str| caller.is_administrator() || (caller.user() == Some(name) && !caller.has_token());
-        let users = directory.users.iter().filter(|(name, _)| seen(name));
+        let users = directory.users.iter().filter(|(name, _)| is_visible(name));
         Ok(users.map(|(name, user)| (name.clone(), user.clone())).collect())
     }
 
@@ -371,7 +374,8 @@ impl Accounts {
         password: &'a str,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            if !caller.is_administrator() && (caller.user() != Some(name) || caller.is_limited()) {
+            let may_change_own = caller.user() == Some(name) && !caller.is_limited();
+            if !caller.is_administrator() && !may_change_own {
                 return Err(AccountError::Denied(
                     "only an administrator may change the password of another user".into(),
                 ));
@@ -449,12 +453,13 @@ impl Accounts {
         let directory = self.try_current().await?;
         let user = caller.user().and_then(|name| directory.user(name));
         let groups = user.map(|user| (self.groups_of(user), Case::of(user)));
-        let seen = |organisation: &Organisation| {
+        let is_visible = |organisation: &Organisation| {
             let is_member = caller.user().is_some_and(|user| organisation.members.contains_key(user))
                 || groups.is_some_and(|(groups, case)| organisation.teams_of(groups, case).next().is_some());
             caller.is_administrator() || (is_member && !caller.is_limited())
         };
-        let organisations = directory.organisations.iter().filter(|(_, organisation)| seen(organisation));
+        let organisations =
+            directory.organisations.iter().filter(|(_, organisation)| is_visible(organisation));
         Ok(organisations.map(|(name, organisation)| (name.clone(), organisation.clone())).collect())
     }
 
@@ -502,9 +507,8 @@ impl Accounts {
                 // inherit those robots.
                 for (id, token) in &directory.tokens {
                     let key = format!("{TOKEN}{id}");
-                    if reached_by(&token.record).any(|other| other == name)
-                        && rows.iter().all(|row| row.0 != key)
-                    {
+                    let has_grants_here = reached_by(&token.record).any(|namespace| namespace == name);
+                    if has_grants_here && rows.iter().all(|(deleted_key, _)| *deleted_key != key) {
                         let mut record = token.record.clone();
                         record.grants.retain(|grant| namespace_of(grant.repositories.as_str()) != name);
                         rows.push((key, Some(encode(record))));
@@ -530,7 +534,8 @@ impl Accounts {
             }
             self.change_organisation(caller, organisation, |organisation| {
                 let owners = organisation.members.iter().filter(|(_, role)| **role == Role::Owner);
-                if role != Some(Role::Owner) && owners.map(|(name, _)| name).eq([member]) {
+                let is_only_owner = owners.map(|(name, _)| name).eq([member]);
+                if is_only_owner && role != Some(Role::Owner) {
                     return Err(AccountError::Invalid(format!(
                         "{member} is the only owner: make somebody else an owner first"
                     )));
@@ -617,9 +622,9 @@ impl Accounts {
                         if !groups.is_empty() {
                             organisation.groups.insert(name.to_owned(), groups.clone());
                         }
-                        let stranger =
+                        let non_member =
                             team.members.iter().find(|member| !organisation.members.contains_key(*member));
-                        if let Some(member) = stranger {
+                        if let Some(member) = non_member {
                             let why =
                                 format!("{member} is not a member of the organisation: add the member first");
                             return Err(AccountError::Invalid(why));
@@ -657,8 +662,8 @@ impl Accounts {
     /// administrator gets all tokens.
     pub async fn tokens(&self, caller: &Caller) -> Result<Vec<(String, Token)>> {
         let directory = self.try_current().await?;
-        let seen = |token: &Token| may_revoke(&directory, caller, token);
-        let tokens = directory.tokens.iter().filter(|(_, token)| seen(&token.record));
+        let is_visible = |token: &Token| may_revoke(&directory, caller, token);
+        let tokens = directory.tokens.iter().filter(|(_, token)| is_visible(&token.record));
         Ok(tokens.map(|(id, token)| (id.clone(), token.record.clone())).collect())
     }
 
@@ -671,6 +676,36 @@ impl Accounts {
         self.make_token(caller, request, None)
     }
 
+    /// The checks of a new token that need neither the accounts nor the clock.
+    fn check_token_request(&self, request: &TokenRequest) -> Result<()> {
+        let TokenRequest { name, robot, grants, workload, key, .. } = request;
+        if workload.is_some() && key.is_some() {
+            return Err(AccountError::Invalid("a token has either a key or an issuer".into()));
+        }
+        if let Some(workload) = workload {
+            if !robot {
+                return Err(AccountError::Invalid(
+                    "only a robot can log in with the token of an issuer".into(),
+                ));
+            }
+            workload.check(&self.rules.load().issuer_names())?;
+        }
+        if *robot {
+            name::check(name)?;
+            if grants.is_empty() {
+                return Err(AccountError::Invalid(
+                    "say what the robot may do: it has no other permissions".into(),
+                ));
+            }
+        } else if name.trim().is_empty()
+            || name.chars().count() > name::CHARS_MAX
+            || name.chars().any(char::is_control)
+        {
+            return Err(AccountError::Invalid("give the token a short name that identifies it".into()));
+        }
+        Ok(())
+    }
+
     /// Makes a token, and deletes the one with the id `replaced` in the same step.
     fn make_token<'a>(
         &'a self,
@@ -680,36 +715,14 @@ impl Accounts {
     ) -> BoxFuture<'a, Result<NewToken>> {
         Box::pin(async move {
             let TokenRequest { owner, name, robot, grants, expires_ms, workload, key } = request;
-            if workload.is_some() && key.is_some() {
-                return Err(AccountError::Invalid("a token has either a key or an issuer".into()));
-            }
-            if let Some(workload) = workload {
-                if !robot {
-                    return Err(AccountError::Invalid(
-                        "only a robot can log in with the token of an issuer".into(),
-                    ));
-                }
-                workload.check(&self.rules.load().issuer_names())?;
-            }
-            if *robot {
-                name::check(name)?;
-                if grants.is_empty() {
-                    return Err(AccountError::Invalid(
-                        "say what the robot may do: it has no other permissions".into(),
-                    ));
-                }
-            } else if name.trim().is_empty()
-                || name.chars().count() > name::CHARS_MAX
-                || name.chars().any(char::is_control)
-            {
-                return Err(AccountError::Invalid("give the token a short name that identifies it".into()));
-            }
+            self.check_token_request(request)?;
             let created_ms = self.now_ms();
             if expires_ms.is_some_and(|end| end <= created_ms) {
                 return Err(AccountError::Invalid("the expiry of the token is in the past".into()));
             }
             let parent = caller.login_token().map(str::to_owned);
             let expires_ms = expires_ms.iter().copied().chain(caller.login_expires_ms()).min();
+
             let entropy = &*self.runtime.entropy;
             let id = hex_id(entropy, secret::ID_BYTES);
             let (secret, hash) = secret::create(entropy, &id);
@@ -717,62 +730,42 @@ impl Accounts {
             let secret = if workload.is_some() || key.is_some() { String::new() } else { secret };
             let is_stored = !secret.is_empty() && self.stores_signing_secrets.load(Ordering::Relaxed);
             let signing_secret = is_stored.then(|| hex_id(entropy, SIGNING_SECRET_BYTES));
+
             self.update_confirmed(|directory| {
-            require_owner(directory, caller, owner)?;
-            if parent.as_ref().is_some_and(|parent| directory.lineage(parent).count() >= LINEAGE_MAX) {
-                let why = format!("the chain of tokens created with other tokens is limited to {LINEAGE_MAX}: log in with a password, or use the console");
-                return Err(AccountError::Denied(why));
-            }
-            let is_user = directory.users.contains_key(owner);
-            if !is_user && !directory.organisations.contains_key(owner) {
-                return Err(AccountError::Unknown(format!("there is no user or organisation {owner}")));
-            }
-            if !is_user && !robot {
-                let why = "an organisation cannot log in: create a robot for it";
-                return Err(AccountError::Invalid(why.into()));
-            }
-            if replaced.is_some_and(|id| !directory.tokens.contains_key(id)) {
-                return Err(AccountError::Unknown(format!("the robot {owner}+{name} was deleted meanwhile")));
-            }
-            if *robot {
-                check_reach(directory, caller, owner, grants)?;
-            }
-            let is_namesake = |token: &Token| token.name == *name && token.robot == *robot;
-            let (mut expired, own): (Vec<_>, Vec<_>) = (directory.tokens.iter())
-                .filter(|(_, token)| token.record.owner == *owner)
-                .partition(|(id, token)| replaced == Some(id) || token.record.expires_ms.is_some_and(|end_ms| end_ms <= created_ms));
-            // Expired tokens stay listed until a new token needs their name, or the owner reaches `TOKENS_MAX`.
-            expired.sort_by_key(|(_, token)| (!is_namesake(&token.record), token.record.expires_ms));
-            let surplus = (own.len() + expired.len() + 1).saturating_sub(TOKENS_MAX).min(DERIVED_DELETED_MAX);
-            expired.truncate(surplus.max(expired.iter().filter(|(_, token)| is_namesake(&token.record)).count()));
-            if own.len() >= TOKENS_MAX {
-                return Err(AccountError::Invalid(format!(
-                    "{owner} has {TOKENS_MAX} tokens: delete old ones first"
-                )));
-            }
-            if own.iter().any(|(_, token)| is_namesake(&token.record)) {
-                return Err(AccountError::Exists(format!("{owner} has a token {name} already")));
-            }
-            if key.is_some() && directory.tokens.values().any(|token| token.record.hash == hash) {
-                return Err(AccountError::Exists("another token has this key already: its owner or an administrator must delete that one".into()));
-            }
-            let token = Token {
-                owner: owner.clone(),
-                name: name.clone(),
-                robot: *robot,
-                hash: hash.clone(),
-                grants: grants.clone(),
-                created_ms,
-                expires_ms,
-                parent: parent.clone(),
-                workload: workload.clone(),
-                signing_secret: signing_secret.clone(),
-            };
-            let made = NewToken { id: id.clone(), user: token.user(), secret: secret.clone(), expires_ms, parent: parent.clone() };
-            let deleted = expired.into_iter().map(|(id, _)| (format!("{TOKEN}{id}"), None));
-            Ok((deleted.chain([(format!("{TOKEN}{id}"), Some(encode(token)))]).collect(), made))
-        })
-        .await
+                require_owner(directory, caller, owner)?;
+                if let Some(parent) = &parent {
+                    check_lineage(directory, parent)?;
+                }
+                check_token_owner(directory, request)?;
+                if replaced.is_some_and(|id| !directory.tokens.contains_key(id)) {
+                    return Err(AccountError::Unknown(format!("the robot {owner}+{name} was deleted meanwhile")));
+                }
+                if *robot {
+                    check_reach(directory, caller, owner, grants)?;
+                }
+                let mut rows = make_room_for_token(directory, request, replaced, created_ms)?;
+                if key.is_some() && directory.tokens.values().any(|token| token.record.hash == hash) {
+                    let why = "another token has this key already: its owner or an administrator must delete that one";
+                    return Err(AccountError::Exists(why.into()));
+                }
+
+                let token = Token {
+                    owner: owner.clone(),
+                    name: name.clone(),
+                    robot: *robot,
+                    hash: hash.clone(),
+                    grants: grants.clone(),
+                    created_ms,
+                    expires_ms,
+                    parent: parent.clone(),
+                    workload: workload.clone(),
+                    signing_secret: signing_secret.clone(),
+                };
+                let new_token = NewToken { id: id.clone(), user: token.user(), secret: secret.clone(), expires_ms, parent: parent.clone() };
+                rows.push((format!("{TOKEN}{id}"), Some(encode(token))));
+                Ok((rows, new_token))
+            })
+            .await
         })
     }
 
@@ -793,8 +786,8 @@ impl Accounts {
     pub async fn public(&self, caller: &Caller) -> Result<Vec<String>> {
         let directory = self.try_current().await?;
         let keys = directory.rows.rows.keys().filter_map(|key| key.strip_prefix(PUBLIC));
-        let own = keys.filter(|pattern| require_owner(&directory, caller, namespace_of(pattern)).is_ok());
-        Ok(own.map(str::to_owned).collect())
+        let managed = keys.filter(|pattern| require_owner(&directory, caller, namespace_of(pattern)).is_ok());
+        Ok(managed.map(str::to_owned).collect())
     }
 
     /// Makes the repositories that match a pattern public, so that everybody may list and pull them, or undoes that.
@@ -809,33 +802,29 @@ impl Accounts {
             self.update_confirmed(|directory| {
                 require_owner(directory, caller, namespace_of(text))?;
                 let key = format!("{PUBLIC}{text}");
-                if !public && !directory.rows.rows.contains_key(&key) {
-                    let why = match directory
-                        .public
-                        .patterns()
-                        .iter()
-                        .find(|one| one.applies_to(text, RuleKind::PublicAccess))
-                    {
+                let is_listed = directory.rows.rows.contains_key(&key);
+                let patterns = directory.public.patterns();
+                if !public && !is_listed {
+                    let wider =
+                        patterns.iter().find(|listed| listed.applies_to(text, RuleKind::PublicAccess));
+                    let why = match wider {
                         Some(wider) => format!("{text} is public by the pattern {wider}: make that private"),
                         None => format!("{text} is not public"),
                     };
                     return Err(AccountError::Unknown(why));
                 }
-                if public && text.contains('*') && directory.public.patterns().len() >= PUBLIC_PATTERNS_MAX {
+                let adds_wildcard = public && text.contains('*');
+                if adds_wildcard && patterns.len() >= PUBLIC_PATTERNS_MAX {
                     let why =
                         format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: combine some");
                     return Err(AccountError::Invalid(why));
                 }
-                if public
-                    && text.contains('*')
-                    && !caller.is_administrator()
-                    && !directory.rows.rows.contains_key(&key)
-                {
+                if adds_wildcard && !is_listed && !caller.is_administrator() {
                     let owner = namespace_of(text);
-                    let patterns = directory.public.patterns();
-                    let own = patterns.iter().filter(|one| namespace_of(one.as_str()) == owner).count();
-                    if !self.public_patterns.allows(InUse { own: own as u64, all: patterns.len() as u64 }, 1)
-                    {
+                    let of_owner =
+                        patterns.iter().filter(|listed| namespace_of(listed.as_str()) == owner).count();
+                    let in_use = InUse { own: of_owner as u64, all: patterns.len() as u64 };
+                    if !self.public_patterns.allows(in_use, 1) {
                         let refusal = self.public_patterns.refuse(&Consumer::Account(owner.into()));
                         return Err(AccountError::Invalid(refusal.to_string()));
                     }
@@ -856,7 +845,7 @@ impl Accounts {
         let directory = self.current().await;
         let patterns = directory.public.patterns();
         let matching =
-            patterns.iter().filter(|one| one.applies_to(repository.as_str(), RuleKind::PublicAccess));
+            patterns.iter().filter(|pattern| pattern.applies_to(repository.as_str(), RuleKind::PublicAccess));
         matching.map(ToString::to_string).collect()
     }
 
@@ -949,6 +938,73 @@ pub(crate) fn check_free(directory: &Directory, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Checks that the chain of tokens that ends with `parent` has room for one more.
+fn check_lineage(directory: &Directory, parent: &str) -> Result<()> {
+    if directory.lineage(parent).count() >= LINEAGE_MAX {
+        return Err(AccountError::Denied(format!(
+            "the chain of tokens created with other tokens is limited to {LINEAGE_MAX}: log in with a password, or use the console"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that the owner of a new token exists, and can have a token of this kind.
+fn check_token_owner(directory: &Directory, request: &TokenRequest) -> Result<()> {
+    let owner = &request.owner;
+    if directory.users.contains_key(owner) {
+        return Ok(());
+    }
+    if !directory.organisations.contains_key(owner) {
+        return Err(AccountError::Unknown(format!("there is no user or organisation {owner}")));
+    }
+    if !request.robot {
+        let why = "an organisation cannot log in: create a robot for it";
+        return Err(AccountError::Invalid(why.into()));
+    }
+    Ok(())
+}
+
+/// Checks that a new token's name is free and its owner is below [`TOKENS_MAX`]. Returns the row changes that delete the
+/// expired or `replaced` tokens that are in its way.
+fn make_room_for_token(
+    directory: &Directory,
+    request: &TokenRequest,
+    replaced: Option<&str>,
+    now_ms: u64,
+) -> Result<Vec<(String, Option<String>)>> {
+    let TokenRequest { owner, name, robot, .. } = request;
+    let is_namesake = |token: &Token| token.name == *name && token.robot == *robot;
+    let mut live: Vec<&Token> = Vec::new();
+    let mut deletable: Vec<(&String, &Token)> = Vec::new();
+    for (id, token) in &directory.tokens {
+        let record = &token.record;
+        if record.owner != *owner {
+            continue;
+        }
+        let has_expired = record.expires_ms.is_some_and(|end_ms| end_ms <= now_ms);
+        if has_expired || replaced == Some(id.as_str()) {
+            deletable.push((id, record));
+        } else {
+            live.push(record);
+        }
+    }
+    if live.len() >= TOKENS_MAX {
+        return Err(AccountError::Invalid(format!("{owner} has {TOKENS_MAX} tokens: delete old ones first")));
+    }
+    if live.iter().any(|token| is_namesake(token)) {
+        return Err(AccountError::Exists(format!("{owner} has a token {name} already")));
+    }
+
+    // Expired tokens stay listed until a new token needs their name, or the owner reaches `TOKENS_MAX`. Namesakes go
+    // first, then the tokens that expired earliest.
+    deletable.sort_by_key(|(_, token)| (!is_namesake(token), token.expires_ms));
+    let namesakes = deletable.iter().filter(|(_, token)| is_namesake(token)).count();
+    let count_with_new = live.len() + deletable.len() + 1;
+    let surplus = count_with_new.saturating_sub(TOKENS_MAX).min(DERIVED_DELETED_MAX);
+    deletable.truncate(surplus.max(namesakes));
+    Ok(deletable.into_iter().map(|(id, _)| (format!("{TOKEN}{id}"), None)).collect())
+}
+
 /// Checks that grants are about repositories of `owner`.
 fn check_within(owner: &str, grants: &[Grant]) -> Result<()> {
     let outside = grants.iter().find(|grant| namespace_of(grant.repositories.as_str()) != owner);
@@ -971,10 +1027,10 @@ fn check_reach(directory: &Directory, caller: &Caller, owner: &str, grants: &[Gr
     let is_owned = |name: &str| {
         directory.organisations.contains_key(name) && require_owner(directory, caller, name).is_ok()
     };
-    match grants
+    let outside = grants
         .iter()
-        .find(|grant| !caller.is_administrator() && !is_owned(namespace_of(grant.repositories.as_str())))
-    {
+        .find(|grant| !caller.is_administrator() && !is_owned(namespace_of(grant.repositories.as_str())));
+    match outside {
         None => Ok(()),
         Some(Grant { repositories, .. }) => Err(AccountError::Invalid(format!(
             "{repositories} is not among the repositories of {owner} or of another organisation that you own: write \
@@ -994,13 +1050,13 @@ fn remove_from_teams(organisation: &mut Organisation, member: &str) {
     }
 }
 
-/// The row changes that delete the tokens selected by `is_meant`, and the tokens derived from them.
+/// The row changes that delete the tokens selected by `is_selected`, and the tokens derived from them.
 pub(crate) fn delete_tokens(
     directory: &Directory,
-    is_meant: impl Fn(&Token) -> bool,
+    is_selected: impl Fn(&Token) -> bool,
 ) -> Vec<(String, Option<String>)> {
-    let affected = directory.tokens.iter().filter(|(id, _)| directory.lineage(id).any(&is_meant));
-    let (meant, derived): (Vec<_>, Vec<_>) = affected.partition(|(_, token)| is_meant(&token.record));
-    let all = meant.iter().chain(derived.iter().take(DERIVED_DELETED_MAX));
+    let affected = directory.tokens.iter().filter(|(id, _)| directory.lineage(id).any(&is_selected));
+    let (selected, derived): (Vec<_>, Vec<_>) = affected.partition(|(_, token)| is_selected(&token.record));
+    let all = selected.iter().chain(derived.iter().take(DERIVED_DELETED_MAX));
     all.map(|(id, _)| (format!("{TOKEN}{id}"), None)).collect()
 }

@@ -244,23 +244,37 @@ impl Caller {
         if self.is_withheld(repository) || self.is_barred(action) {
             return false;
         }
-        let granted = |policy: &Policy| policy.allows(self.user(), repository, action);
-        let own =
-            || self.administrator || granted(&self.policy) || self.account.as_deref().is_some_and(granted);
-        let limit = self.login.as_ref().and_then(|login| login.grants.as_deref());
-        self.public.allows(repository, action)
-            || self.policy.allows(None, repository, action)
-            || (limit.is_none_or(granted) && own())
+        let is_open_to_all =
+            self.public.allows(repository, action) || self.policy.allows(None, repository, action);
+        if is_open_to_all {
+            return true;
+        }
+        let allows = |policy: &Policy| policy.allows(self.user(), repository, action);
+        if !self.login_limit().is_none_or(allows) {
+            return false;
+        }
+        self.administrator || allows(&self.policy) || self.account.as_deref().is_some_and(allows)
     }
 
     /// As [`Caller::is_entitled`], without what everybody may do.
     pub fn has_own_right(&self, repository: &RepositoryName, action: Action) -> bool {
-        let (Some(user), repository) = (self.user(), repository.as_str()) else { return false };
-        let granted = |policy: &Policy| policy.allows_login(user, repository, action);
-        let limit = self.login.as_ref().and_then(|login| login.grants.as_deref());
-        let own = self.administrator || granted(&self.policy) || self.account.as_deref().is_some_and(granted);
-        let own = own && !self.is_withheld(repository) && !self.is_barred(action);
-        self.owner || (own && limit.is_none_or(|limit| limit.allows(Some(user), repository, action)))
+        let Some(user) = self.user() else { return false };
+        if self.owner {
+            return true;
+        }
+        let repository = repository.as_str();
+        let allows = |policy: &Policy| policy.allows_login(user, repository, action);
+        let is_granted =
+            self.administrator || allows(&self.policy) || self.account.as_deref().is_some_and(allows);
+        if !is_granted || self.is_withheld(repository) || self.is_barred(action) {
+            return false;
+        }
+        self.login_limit().is_none_or(|limit| limit.allows(Some(user), repository, action))
+    }
+
+    /// The permissions to which the token of the login is limited; `None` without such a limit.
+    fn login_limit(&self) -> Option<&Policy> {
+        self.login.as_ref()?.grants.as_deref()
     }
 
     /// What this caller is granted beyond the rules for all users in the `common` policy.
@@ -274,6 +288,7 @@ impl Caller {
         rules.map(|rule| (rule.repositories.as_slice(), rule.actions.as_slice())).collect()
     }
 
+    /// Whether a name conflict in a swarm hides the repository from this caller. Administrators still reach it.
     fn is_withheld(&self, repository: &str) -> bool {
         !self.administrator && self.public.withholds(repository)
     }

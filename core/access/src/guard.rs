@@ -48,7 +48,7 @@ pub(super) struct Guard {
     pub(super) throttle: Throttle,
     pub(super) logouts: Logouts,
     pub(super) signer: Signer,
-    pub(super) counted: Family<[(&'static str, &'static str); 1], Counter>,
+    pub(super) login_results: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
 impl Guard {
@@ -78,7 +78,7 @@ impl Guard {
                     "refused"
                 }
             };
-            self.counted.get_or_create(&[("result", result)]).inc();
+            self.login_results.get_or_create(&[("result", result)]).inc();
             answer
         })
     }
@@ -109,12 +109,16 @@ impl Guard {
             }
             return answer;
         }
-        let account = || directory.user(user).filter(|one| one.ldap_subject().is_none())?.password.as_deref();
-        let (hash, known) = match file.hash_or_decoy(user) {
-            (decoy, false) => account().map_or((decoy, false), |hash| (hash, true)),
-            known => known,
-        };
-        if !self.logins.check(hash, known, user, password).await? {
+        let (mut hash, mut is_known) = file.hash_or_decoy(user);
+        if !is_known
+            && let Some(account) = directory.user(user)
+            && account.ldap_subject().is_none()
+            && let Some(account_hash) = account.password.as_deref()
+        {
+            hash = account_hash;
+            is_known = true;
+        }
+        if !self.logins.check(hash, is_known, user, password).await? {
             return Err(Refusal::Invalid);
         }
         let caller = self.accounts.user_caller(&file, &directory, user).ok_or(Refusal::Invalid)?;
@@ -129,7 +133,7 @@ impl Guard {
             file.hash(name).is_some()
                 || directory
                     .account(name)
-                    .is_some_and(|one| one.password.is_some() && one.ldap_subject().is_none())
+                    .is_some_and(|account| account.password.is_some() && account.ldap_subject().is_none())
         });
         if has_own_password { None } else { self.rules.load().ldap.clone() }
     }
@@ -198,14 +202,15 @@ impl Guard {
     ) -> Option<Caller> {
         let Some(id) = via else { return self.accounts.user_caller(file, directory, user) };
         let token =
-            directory.token(id, self.runtime.clock.unix_ms()).filter(|one| one.record.user() == user)?;
+            directory.token(id, self.runtime.clock.unix_ms()).filter(|token| token.record.user() == user)?;
         let owner = &token.record.owner;
         let is_unusable = |account: &User| {
             account.is_shadowed(file.hash(owner).is_some()) || self.accounts.is_excluded(account)
         };
         let workload = token.record.workload.as_ref();
-        let lost_issuer = workload.is_some_and(|one| !self.rules.load().issuer_names().contains(&one.issuer));
-        if directory.user(owner).is_some_and(is_unusable) || lost_issuer {
+        let has_lost_issuer =
+            workload.is_some_and(|workload| !self.rules.load().issuer_names().contains(&workload.issuer));
+        if directory.user(owner).is_some_and(is_unusable) || has_lost_issuer {
             return None;
         }
         let expires_ms = token.record.expires_ms;
@@ -223,7 +228,7 @@ impl Guard {
         Some(caller.proven_by(&token.record.hash).until(expires_ms))
     }
 
-    pub(super) fn nobody(&self, directory: &Directory) -> Caller {
+    pub(super) fn anonymous_caller(&self, directory: &Directory) -> Caller {
         self.accounts.anonymous_caller(directory)
     }
 
@@ -241,11 +246,13 @@ impl Guard {
         let directory = self.accounts.current_blocking();
         let file =
             self.passwords.as_ref().map_or_else(|| self.no_file.clone(), |passwords| passwords.loaded());
-        let Some(user) = user else { return self.nobody(&directory) };
+        let Some(user) = user else { return self.anonymous_caller(&directory) };
         if let Some(token) = directory.robot(user, self.runtime.clock.unix_ms()) {
             return self.accounts.robot_caller(&directory, &token, None);
         }
-        self.accounts.user_caller(&file, &directory, user).unwrap_or_else(|| self.nobody(&directory))
+        self.accounts
+            .user_caller(&file, &directory, user)
+            .unwrap_or_else(|| self.anonymous_caller(&directory))
     }
 
     /// The claims of a valid token, whether expired or not.
@@ -260,7 +267,9 @@ impl Guard {
 
     /// The caller to whom a signed token of any purpose was issued, unless the login behind it has been revoked.
     pub(super) async fn subject_of(&self, claims: &Claims) -> Result<Caller, Refusal> {
-        let Some(user) = &claims.sub else { return Ok(self.nobody(&*self.accounts.current().await)) };
+        let Some(user) = &claims.sub else {
+            return Ok(self.anonymous_caller(&*self.accounts.current().await));
+        };
         let postpone = self.accounts.postpone_if_unreadable();
         let caller = self.known(user, claims.via.as_deref()).await?;
         // Nodes that share a key accept each other's access tokens, even without a matching fingerprint: older nodes

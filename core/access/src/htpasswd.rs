@@ -105,6 +105,7 @@ impl Htpasswd {
         let mut seen = HashSet::new();
         let mut cost_highest = None;
         let mut first_error = None;
+        // Go backwards, so that the last line of a user counts and the first error remains.
         for (index, text) in lines.into_iter().enumerate().rev() {
             let name = text.split(':').next().unwrap_or_default().trim();
             if text.is_empty() || text.starts_with('#') || !seen.insert(name) {
@@ -188,8 +189,8 @@ fn split_line(line: usize, text: &str) -> Result<(&str, String), HtpasswdError> 
 
 /// Checks the format of a hash and returns its cost.
 fn check_hash(line: usize, user: &str, hash: &str) -> Result<u32, HtpasswdError> {
-    let known = BCRYPT_PREFIXES.iter().any(|prefix| hash.starts_with(prefix));
-    if !known {
+    let is_bcrypt = BCRYPT_PREFIXES.iter().any(|prefix| hash.starts_with(prefix));
+    if !is_bcrypt {
         return Err(HtpasswdError::HashKind { line, user: user.to_owned(), kind: hash_kind(hash) });
     }
     let error = |reason: String| HtpasswdError::Hash { line, user: user.to_owned(), reason };

@@ -124,8 +124,8 @@ impl TokenServer {
             return Err(Refusal::Invalid);
         }
         let jwt = Jwt::split(token).ok_or(Refusal::Invalid)?;
-        let (header, signature) =
-            jwt::decode::<Header>(jwt.header).zip(jwt.signature()).ok_or(Refusal::Invalid)?;
+        let header: Header = jwt::decode(jwt.header).ok_or(Refusal::Invalid)?;
+        let signature = jwt.signature().ok_or(Refusal::Invalid)?;
         if jwt.has_critical_header()
             || !self.keys.iter().any(|key| key.verifies(&header.alg, jwt.signed, &signature))
         {
@@ -170,7 +170,7 @@ impl TokenSigner {
 
     /// Whether it issues tokens for a registry of this name.
     pub(crate) fn serves(&self, service: &str) -> bool {
-        self.services.iter().any(|one| one == service)
+        self.services.iter().any(|served| served == service)
     }
 
     /// A signed token; `None` if it would be longer than [`TOKEN_BYTES_MAX`].

@@ -47,8 +47,8 @@ impl<'a> Jwt<'a> {
 impl Audience {
     pub(crate) fn has(&self, name: &str) -> bool {
         match self {
-            Self::One(one) => one == name,
-            Self::Many(many) => many.iter().any(|one| one == name),
+            Self::One(recipient) => recipient == name,
+            Self::Many(recipients) => recipients.iter().any(|recipient| recipient == name),
         }
     }
 }
@@ -84,7 +84,7 @@ pub(crate) fn values(claims: &Map<String, Value>, path: &str) -> Option<Vec<Stri
     };
     match claims.get(path) {
         Some(Value::Array(list)) => Some(list.iter().filter_map(text).collect()),
-        Some(one) => text(one).map(|one| vec![one]),
+        Some(value) => text(value).map(|text| vec![text]),
         None => path
             .match_indices('.')
             .find_map(|(dot, _)| values(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..])),

@@ -37,9 +37,9 @@ pub struct UseTimes {
 impl UseTimes {
     /// Merges `other` into these times, keeping the later time for each user and token.
     pub fn merge(&mut self, other: Self) {
-        for (own, times) in [(&mut self.users, other.users), (&mut self.tokens, other.tokens)] {
+        for (known, times) in [(&mut self.users, other.users), (&mut self.tokens, other.tokens)] {
             for (key, at_ms) in times {
-                let known_ms = own.entry(key).or_default();
+                let known_ms = known.entry(key).or_default();
                 *known_ms = at_ms.max(*known_ms);
             }
         }
@@ -77,7 +77,9 @@ impl LastUses {
         drop(times);
         let UseTimes { users, tokens } = &mut *self.times.write();
         for (times, key) in [(users, user), (tokens, token)] {
-            times.extend(key.map(|key| (key.to_owned(), now_ms)));
+            if let Some(key) = key {
+                times.insert(key.to_owned(), now_ms);
+            }
             if times.len() > ENTRIES_MAX {
                 let oldest_ms = times.values().min().copied();
                 times.retain(|_, at_ms| Some(*at_ms) > oldest_ms);
@@ -97,13 +99,13 @@ impl LastUses {
         let disk = runtime.disk.clone();
         let path = data.join(FILE);
         if let Ok(Err(error)) =
-            runtime.blocking("last use of accounts", move || this.exchange(&*disk, path)).await
+            runtime.blocking("last use of accounts", move || this.load_and_save(&*disk, path)).await
         {
             tracing::debug!(%error, "reading or writing `{FILE}` failed; a restart may lose when accounts were used");
         }
     }
 
-    fn exchange(&self, disk: &dyn Disk, path: PathBuf) -> io::Result<()> {
+    fn load_and_save(&self, disk: &dyn Disk, path: PathBuf) -> io::Result<()> {
         let mut is_loaded = self.is_loaded.lock();
         if !*is_loaded {
             match read_file(disk, &path, FILE_BYTES_MAX) {

@@ -95,7 +95,7 @@ pub(crate) enum Query<'a> {
 
 /// An owned [`Query`] without a password, kept so that it can be repeated.
 #[derive(Clone)]
-enum Question {
+enum OwnedQuery {
     Name(String),
     Subject(String),
 }
@@ -122,7 +122,7 @@ pub struct Ldap {
     failed_at: Mutex<Option<Duration>>,
     reporter: Reporter,
     /// The latest query that failed, without its password, and the time of the failure.
-    unanswered: Mutex<Option<(Question, Duration)>>,
+    unanswered: Mutex<Option<(OwnedQuery, Duration)>>,
     /// Recent responses. The cache is dropped when the settings change.
     pub(crate) cache: LdapCache,
 }
@@ -174,17 +174,18 @@ impl Ldap {
             return Ok(Found::Nobody);
         }
         let clock = &*self.runtime.clock;
-        let until = clock.monotonic() + WAIT_MAX;
+        let deadline = clock.monotonic() + WAIT_MAX;
         let (Query::Login { name: who, .. } | Query::Name(who) | Query::Subject(who)) = query;
         let new_permits = || Arc::new(Semaphore::new(CONNECTIONS_PER_PERSON));
-        let own = self.permits_by_person.get_or_insert_with(&who.to_lowercase(), 0, new_permits);
-        let permits = async { (own.acquire().await, self.permits.acquire().await) };
+        let person_permits = self.permits_by_person.get_or_insert_with(&who.to_lowercase(), 0, new_permits);
+        let permits = async { (person_permits.acquire().await, self.permits.acquire().await) };
         let Ok(_permits) = timeout(clock, WAIT_MAX, permits).await else {
             return Err(Refusal::Unavailable("too many requests are waiting for the LDAP directory"));
         };
         if self.failed_at.lock().is_some_and(|at| clock.monotonic() < at + OUTAGE_HOLDS) {
             return Err(Refusal::Unavailable(OUTAGE));
         }
+
         let first = self.preferred.load(Ordering::Relaxed);
         let count = self.servers.len();
         let mut causes = Vec::new();
@@ -206,15 +207,18 @@ impl Ldap {
                     self.preferred.store((position + 1) % count, Ordering::Relaxed);
                 }
             }
-            if clock.monotonic() > until {
+            if clock.monotonic() > deadline {
                 break;
             }
         }
         if is_outage {
             *self.failed_at.lock() = Some(clock.monotonic());
         }
-        let question = if let Query::Subject(_) = query { Question::Subject } else { Question::Name };
-        *self.unanswered.lock() = Some((question(who.to_owned()), clock.monotonic()));
+        let failed_query = match query {
+            Query::Subject(_) => OwnedQuery::Subject(who.to_owned()),
+            Query::Login { .. } | Query::Name(_) => OwnedQuery::Name(who.to_owned()),
+        };
+        *self.unanswered.lock() = Some((failed_query, clock.monotonic()));
         self.reporter.replace([UNUSABLE.with(causes.join("; "))]);
         Err(Refusal::Unavailable(OUTAGE))
     }
@@ -234,17 +238,18 @@ impl Ldap {
     /// Repeats the last failed query in the background, if a recheck is due.
     pub(crate) fn recheck(self: &Arc<Self>) {
         let now = self.runtime.clock.monotonic();
-        let Some((question, _)) = self.unanswered.lock().take_if(|(_, at)| *at + RECHECK_EVERY <= now) else {
+        let Some((failed_query, _)) = self.unanswered.lock().take_if(|(_, at)| *at + RECHECK_EVERY <= now)
+        else {
             return;
         };
         let ldap = self.clone();
         self.runtime.spawn("ask the LDAP directory again", async move {
-            let query = match &question {
-                Question::Name(name) => Query::Name(name),
-                Question::Subject(subject) => Query::Subject(subject),
+            let query = match &failed_query {
+                OwnedQuery::Name(name) => Query::Name(name),
+                OwnedQuery::Subject(subject) => Query::Subject(subject),
             };
             if ldap.ask(query).await.is_err() {
-                ldap.unanswered.lock().get_or_insert((question, now));
+                ldap.unanswered.lock().get_or_insert((failed_query, now));
             }
         });
     }

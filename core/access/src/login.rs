@@ -46,12 +46,12 @@ impl Logins {
         }
     }
 
-    /// Whether `password` is the user's password. `hash` is the stored hash, or for an unknown user (`known` is
+    /// Whether `password` is the user's password. `hash` is the stored hash, or for an unknown user (`is_known` is
     /// `false`) a decoy that takes as long to check.
     pub(super) async fn check(
         &self,
         hash: &str,
-        known: bool,
+        is_known: bool,
         user: &str,
         password: &str,
     ) -> Result<bool, Refusal> {
@@ -73,11 +73,12 @@ impl Logins {
             let _permit = permit;
             bcrypt::verify(password, &hash).unwrap_or(false)
         };
-        let fits = self.runtime.blocking("password check", compare).await.map_err(|_| Refusal::TooMany)?;
-        if fits && known {
+        let is_match =
+            self.runtime.blocking("password check", compare).await.map_err(|_| Refusal::TooMany)?;
+        if is_match && is_known {
             self.remember(key);
         }
-        Ok(fits && known)
+        Ok(is_match && is_known)
     }
 
     /// The cache key of a login. The salt changes with each process, so that the cache does not reveal passwords. The

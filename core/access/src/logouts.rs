@@ -42,10 +42,9 @@ impl Logouts {
 
     /// Whether a session has ended. Also `true` if the store cannot be read.
     pub(crate) fn contains(&self, session: &Claims) -> bool {
-        self.0
-            .get()
-            .and_then(|store| read(&**store, &key(session)).ok())
-            .is_none_or(|(_, ended)| ended.contains(session))
+        let Some(store) = self.0.get() else { return true };
+        let Ok((_, ended)) = read(&**store, &key(session)) else { return true };
+        ended.contains(session)
     }
 
     /// Ends a session durably.
@@ -61,7 +60,8 @@ impl Logouts {
             ended.sessions.push((session.iat, session.jti.clone()));
             ended.sessions.sort();
             if ended.sessions.len() > LISTED_MAX {
-                ended.before_s = ended.before_s.max(ended.sessions.remove(0).0 + 1);
+                let (oldest_issued_s, _) = ended.sessions.remove(0);
+                ended.before_s = ended.before_s.max(oldest_issued_s + 1);
             }
             if store.change(vec![RowChange { key, before, after: Some(encode(ended)) }]).await? {
                 return Ok(());

@@ -91,9 +91,11 @@ impl Pattern {
 
     /// Whether a rule with this pattern applies to a repository.
     pub fn applies_to(&self, repository: &str, kind: RuleKind) -> bool {
-        self.matches(repository)
-            && (Namespace::of(repository).is_none_or(|namespace| !namespace.must_be_named(kind))
-                || self.names_namespace())
+        if !self.matches(repository) {
+            return false;
+        }
+        let must_be_named = Namespace::of(repository).is_some_and(|namespace| namespace.must_be_named(kind));
+        !must_be_named || self.names_namespace()
     }
 }
 

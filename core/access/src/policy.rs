@@ -155,24 +155,28 @@ impl Policy {
 
     /// Whether `user` (`None`: no credentials) may do `action` in `repository`.
     pub fn allows(&self, user: Option<&str>, repository: &str, action: Action) -> bool {
-        self.of(user, action).any(|rule| rule.covers(user, repository))
+        self.rules_for(user, action).any(|rule| rule.covers(user, repository))
     }
 
     /// As [`Policy::allows`], by a rule that names `user` or all who have logged in.
     pub(super) fn allows_login(&self, user: &str, repository: &str, action: Action) -> bool {
-        self.of(Some(user), action).any(|rule| rule.names_login(user) && rule.covers(Some(user), repository))
+        self.rules_for(Some(user), action)
+            .any(|rule| rule.names_login(user) && rule.covers(Some(user), repository))
     }
 
     /// Whether `user` may do `action` in any repository.
     pub fn allows_somewhere(&self, user: Option<&str>, action: Action) -> bool {
-        self.of(user, action).next().is_some()
+        self.rules_for(user, action).next().is_some()
     }
 
     /// The names in the rules that allow `action` in `repository`.
     pub(super) fn users<'a>(&'a self, repository: &'a str, action: Action) -> impl Iterator<Item = &'a str> {
         let rules = self.rules.iter().filter(move |rule| {
             rule.actions.contains(&action)
-                && rule.repositories.iter().any(|one| one.applies_to(repository, RuleKind::UserAccess))
+                && rule
+                    .repositories
+                    .iter()
+                    .any(|pattern| pattern.applies_to(repository, RuleKind::UserAccess))
         });
         rules.flat_map(|rule| &rule.users).map(String::as_str)
     }
@@ -196,10 +200,10 @@ impl Policy {
         user: Option<&'a str>,
         action: Action,
     ) -> impl Iterator<Item = &'a Pattern> {
-        self.of(user, action).flat_map(|rule| &rule.repositories)
+        self.rules_for(user, action).flat_map(|rule| &rule.repositories)
     }
 
-    fn of<'a>(&'a self, user: Option<&'a str>, action: Action) -> impl Iterator<Item = &'a Rule> {
+    fn rules_for<'a>(&'a self, user: Option<&'a str>, action: Action) -> impl Iterator<Item = &'a Rule> {
         self.rules.iter().filter(move |rule| rule.actions.contains(&action) && rule.names(user))
     }
 }

@@ -19,16 +19,23 @@ pub(crate) struct PublicRepositories {
 
 impl PublicRepositories {
     pub(crate) fn allows(&self, repository: &str, action: Action) -> bool {
-        matches!(action, Action::Pull | Action::Catalog)
-            && !self.withholds(repository)
-            && (self.names.contains(repository)
-                || self.patterns.iter().any(|one| one.applies_to(repository, RuleKind::PublicAccess)))
+        let is_read = matches!(action, Action::Pull | Action::Catalog);
+        if !is_read || self.withholds(repository) {
+            return false;
+        }
+        self.names.contains(repository)
+            || self.patterns.iter().any(|pattern| pattern.applies_to(repository, RuleKind::PublicAccess))
     }
 
     pub(crate) fn withholds(&self, repository: &str) -> bool {
-        let withholds_all = |(name, _)| self.withheld.contains(&format!("{name}/**"));
-        !self.withheld.is_empty()
-            && (self.withheld.contains(repository) || repository.split_once('/').is_some_and(withholds_all))
+        if self.withheld.is_empty() {
+            return false;
+        }
+        if self.withheld.contains(repository) {
+            return true;
+        }
+        let Some((namespace, _)) = repository.split_once('/') else { return false };
+        self.withheld.contains(&format!("{namespace}/**"))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

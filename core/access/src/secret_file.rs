@@ -115,10 +115,10 @@ impl SecretSource {
             && self.is_due(runtime.clock.monotonic())
         {
             let this = self.clone();
-            let within = runtime.clone();
+            let task_runtime = runtime.clone();
             let path = path.clone();
             // Fails only while the node is stopping.
-            let _ = runtime.blocking("secret file", move || this.refresh(&within, &path)).await;
+            let _ = runtime.blocking("secret file", move || this.refresh(&task_runtime, &path)).await;
         }
         self.loaded()
     }

@@ -35,8 +35,9 @@ pub fn token_key_row(runtime: &Runtime, exclusions: usize) -> (String, String) {
 /// `exclusions` is the current number of exclusions. That number only grows, so it is enough to compare it with the
 /// number in the row's key.
 pub fn is_exposed_key(key: &str, exclusions: usize) -> bool {
-    let made_after = key.strip_prefix(TOKEN_KEY_ROWS).and_then(|id| id.split_once('-')?.0.parse().ok());
-    made_after.unwrap_or(0) < exclusions
+    let exclusions_at_creation =
+        key.strip_prefix(TOKEN_KEY_ROWS).and_then(|id| id.split_once('-')?.0.parse().ok());
+    exclusions_at_creation.unwrap_or(0) < exclusions
 }
 
 impl Access {

@@ -183,7 +183,7 @@ fn many_first_requests_of_one_user_compare_once() {
     let answers = fixture.simulation.block_on(futures_util::future::join_all((0..200).map(|_| one())));
     assert!(answers.iter().all(Result::is_ok));
     let guard = fixture.access.guard().unwrap();
-    let accepted = guard.counted.get_or_create(&[("result", "accepted")]).get();
+    let accepted = guard.login_results.get_or_create(&[("result", "accepted")]).get();
     assert_eq!(accepted, 200);
 }
 

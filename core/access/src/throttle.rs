@@ -52,7 +52,14 @@ pub(crate) struct Throttle {
 }
 
 /// The permission to check one password. It counts as a failure unless [`Attempt::succeed`] is called.
-pub(crate) struct Attempt(Vec<(OwnedMutexGuard<History>, History)>);
+pub(crate) struct Attempt(Vec<Charge>);
+
+/// A locked history in which a failure was recorded in advance.
+struct Charge {
+    history: OwnedMutexGuard<History>,
+    /// The history without that failure.
+    before: History,
+}
 
 impl Throttle {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
@@ -91,19 +98,18 @@ impl Throttle {
         Ok(history)
     }
 
-    /// Records a failure in advance, and also returns the history without it.
-    fn charge(
-        &self,
-        mut history: OwnedMutexGuard<History>,
-        free: u32,
-    ) -> (OwnedMutexGuard<History>, History) {
+    /// Records a failure in advance. Once there are `free` failures, each one delays the next attempt.
+    fn charge(&self, mut history: OwnedMutexGuard<History>, free: u32) -> Charge {
         let before = *history;
         let now = self.clock.monotonic();
         history.failures =
             if now < before.next + FORGET_AFTER { before.failures.saturating_add(1) } else { 1 };
-        history.next =
-            now + history.failures.checked_sub(free).map_or(Duration::ZERO, |earlier| DELAYS.delay(earlier));
-        (history, before)
+        let delay = match history.failures.checked_sub(free) {
+            Some(earlier_delays) => DELAYS.delay(earlier_delays),
+            None => Duration::ZERO,
+        };
+        history.next = now + delay;
+        Charge { history, before }
     }
 }
 
@@ -111,14 +117,14 @@ impl Attempt {
     /// Takes back the failure that was recorded for this attempt. Earlier failures still count: otherwise each login of
     /// the user would give an attacker at the same address new guesses.
     pub(crate) fn succeed(self) {
-        for (mut history, before) in self.0 {
+        for Charge { mut history, before } in self.0 {
             *history = History { has_succeeded: true, ..before };
         }
     }
 
     /// The password was not found wrong, so the attempt does not count.
     pub(crate) fn cancel(self) {
-        for (mut history, before) in self.0 {
+        for Charge { mut history, before } in self.0 {
             *history = before;
         }
     }

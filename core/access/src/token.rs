@@ -136,9 +136,10 @@ impl Signer {
             let mut keys = self.accepted().filter_map(|mac| TokenKey::of_seed(&seed_for_agents(mac)));
             return keys.find_map(|key| key.verify(token)).ok_or(InvalidToken);
         }
-        let jwt = Jwt::split(token)
-            .filter(|jwt| token.len() <= TOKEN_BYTES_MAX && jwt.header == HEADER)
-            .ok_or(InvalidToken)?;
+        let jwt = Jwt::split(token).ok_or(InvalidToken)?;
+        if token.len() > TOKEN_BYTES_MAX || jwt.header != HEADER {
+            return Err(InvalidToken);
+        }
         let signature = jwt.signature().ok_or(InvalidToken)?;
         if !self.accepted().any(|mac| mac.chain_update(jwt.signed).verify_slice(&signature).is_ok()) {
             return Err(InvalidToken);

@@ -76,8 +76,10 @@ impl Access {
 fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader> {
     let namespace = namespace_of(repository);
     let now_ms = guard.accounts.now_ms();
-    let owner = if directory.owns(namespace, namespace) { directory.user(namespace) } else { None };
-    let mut found = Vec::from_iter(owner.map(|_| (namespace.to_owned(), "owner")));
+    let mut found = Vec::new();
+    if directory.owns(namespace, namespace) && directory.user(namespace).is_some() {
+        found.push((namespace.to_owned(), "owner"));
+    }
     if let Some(organisation) = directory.organisations.get(namespace) {
         let is_enabled = |name: &str| directory.account(name).is_none_or(|user| !user.disabled);
         for (member, role) in organisation.members.iter().filter(|(member, _)| is_enabled(member)) {
@@ -88,8 +90,8 @@ fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader
     }
     for (id, token) in directory.tokens.iter().filter(|(_, token)| token.record.robot) {
         let mut grants = token.record.grants.iter();
-        let pulls = grants.any(|grant| grant.repositories.applies_to(repository, RuleKind::UserAccess));
-        if pulls && directory.token(id, now_ms).is_some() {
+        let can_pull = grants.any(|grant| grant.repositories.applies_to(repository, RuleKind::UserAccess));
+        if can_pull && directory.token(id, now_ms).is_some() {
             found.push((token.record.user(), "robot"));
         }
     }

@@ -125,7 +125,8 @@ fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]
     let mut comparison = Comparison::default();
     let names: BTreeSet<_> =
         before.names().chain(after.names()).chain(file.users().map(str::to_owned)).collect();
-    let mut told = BTreeSet::new();
+    // The changes that were reported for everybody or for all users.
+    let mut common_changes = BTreeSet::new();
     let mut pairs = 0;
     for name in [ANONYMOUS, AUTHENTICATED].into_iter().chain(names.iter().map(String::as_str)) {
         let old = before.caller(file, name);
@@ -148,33 +149,48 @@ fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]
             continue;
         }
         pairs += repositories.len();
-        let mut found: BTreeMap<(bool, Vec<Action>), Vec<String>> = BTreeMap::new();
+        let mut repositories_by_change: BTreeMap<(bool, Vec<Action>), Vec<String>> = BTreeMap::new();
         for repository in repositories {
-            let mut actions = [Vec::new(), Vec::new()];
+            let mut lost = Vec::new();
+            let mut gained = Vec::new();
             for action in [Action::Pull, Action::Push, Action::Delete] {
                 let is_gain = new.is_entitled_by_name(repository, action);
+                if is_gain == old.is_entitled_by_name(repository, action) {
+                    continue;
+                }
                 let fact = (repository, action, is_gain);
-                // Skip a change that was already reported for everybody or for all users.
-                let is_news = is_gain != old.is_entitled_by_name(repository, action)
-                    && if is_group { told.insert(fact) } else { !told.contains(&fact) };
-                actions[usize::from(is_gain)].extend(is_news.then_some(action));
+                let is_unreported =
+                    if is_group { common_changes.insert(fact) } else { !common_changes.contains(&fact) };
+                if !is_unreported {
+                    continue;
+                }
+                if is_gain {
+                    gained.push(action);
+                } else {
+                    lost.push(action);
+                }
             }
-            for key in [false, true].into_iter().zip(actions).filter(|(_, actions)| !actions.is_empty()) {
-                found.entry(key).or_default().push(repository.clone());
+            for (is_gain, actions) in [(false, lost), (true, gained)] {
+                if !actions.is_empty() {
+                    repositories_by_change.entry((is_gain, actions)).or_default().push(repository.clone());
+                }
             }
         }
-        let found = found.into_iter();
-        comparison.changes.extend(
-            found.map(|((is_gain, actions), all)| change(is_gain, Difference::Actions(actions, all))),
-        );
+        for ((is_gain, actions), affected) in repositories_by_change {
+            comparison.changes.push(change(is_gain, Difference::Actions(actions, affected)));
+        }
     }
-    let old = before.owners();
-    let new = after.owners();
-    comparison.changes.extend(old.symmetric_difference(&new).map(|owner| AccessChange {
-        who: owner.0.clone(),
-        is_gain: new.contains(owner),
-        difference: Difference::Owner(owner.1.clone()),
-    }));
+
+    let old_owners = before.owners();
+    let new_owners = after.owners();
+    for ownership in old_owners.symmetric_difference(&new_owners) {
+        let (owner, organisation) = *ownership;
+        comparison.changes.push(AccessChange {
+            who: owner.clone(),
+            is_gain: new_owners.contains(ownership),
+            difference: Difference::Owner(organisation.clone()),
+        });
+    }
     comparison
 }
 

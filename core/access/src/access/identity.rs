@@ -3,6 +3,8 @@
 //! Issuer and subject identify the account. The user's name matters only at the first login, and never grants
 //! permissions that were meant for somebody else.
 
+use std::collections::BTreeSet;
+
 use dockless_runtime::entropy::hex_id;
 
 use super::Access;
@@ -36,7 +38,7 @@ impl ProvenUser {
     }
 
     /// Checks that an existing account is waiting for the first login of this user.
-    fn claim(&self, name: &str, account: &User, administrator: bool) -> Result<()> {
+    fn claim(&self, name: &str, account: &User, is_administrator: bool) -> Result<()> {
         if account.identity.as_ref().is_some_and(|known| known.subject == self.identity.subject) {
             let why = format!(
                 "{name} is known by another address of the provider, which `openid.former_issuers` must list"
@@ -46,8 +48,11 @@ impl ProvenUser {
         if !account.is_prepared() {
             return Err(AccountError::Exists(self.refusal(&format!("there is another user {name} here"))));
         }
-        let is_proven =
-            self.proof == NameProof::Verified || (self.proof == NameProof::AnyDomain && !administrator);
+        let is_proven = match self.proof {
+            NameProof::Verified => true,
+            NameProof::AnyDomain => !is_administrator,
+            NameProof::Unverified | NameProof::ForeignDomain => false,
+        };
         // Require the exact name, because many names simplify to the same account name.
         if !is_proven || !self.name.eq_ignore_ascii_case(name) {
             let why = format!(
@@ -159,14 +164,13 @@ impl Access {
                 return Err(AccountError::Exists(why));
             }
             let file_user = (account.file_user || links_file_user) && !is_of_ldap;
-            let (groups, groups_ms) = Default::default();
             let account = User {
                 password: if is_of_ldap { None } else { account.password.clone() },
                 identity: identity.clone(),
                 link_id: link_id.clone(),
                 file_user,
-                groups,
-                groups_ms,
+                groups: BTreeSet::new(),
+                groups_ms: None,
                 ..account
             };
             Ok((vec![(format!("{USER}{name}"), Some(encode(account)))], ()))
@@ -176,7 +180,9 @@ impl Access {
 
     async fn identity(&self, subject: &str) -> Result<Identity> {
         let ldap = self.rules.load().ldap.clone();
-        if let Some((ldap, name)) = ldap.zip(subject.strip_prefix(LINK_PREFIX)) {
+        if let Some(ldap) = ldap
+            && let Some(name) = subject.strip_prefix(LINK_PREFIX)
+        {
             return identity_by_name(&ldap, name).await;
         }
         let invalid = |why: &str| AccountError::Invalid(why.to_owned());
@@ -218,11 +224,8 @@ impl Access {
         let name = user.account_name();
         let rules = self.rules.load();
         if let Some(account) = directory.account(&name) {
-            user.claim(
-                &name,
-                account,
-                account.administrator || rules.settings.administrators.contains(&name),
-            )?;
+            let is_administrator = account.administrator || rules.settings.administrators.contains(&name);
+            user.claim(&name, account, is_administrator)?;
             return Ok((name, account.clone()));
         }
         check_free(directory, &name)

@@ -13,8 +13,10 @@ impl Access {
     /// Whether somebody can administer the node over the network now, and nobody could under `rules`.
     pub async fn would_lock_out(&self, rules: &AccessRules) -> Result<bool> {
         let Some(guard) = &self.prepared_guard else { return Ok(false) };
-        Ok(!has_administrator(guard, Arc::new(rules.clone())).await?
-            && has_administrator(guard, self.rules.load_full()).await?)
+        if has_administrator(guard, Arc::new(rules.clone())).await? {
+            return Ok(false);
+        }
+        has_administrator(guard, self.rules.load_full()).await
     }
 }
 

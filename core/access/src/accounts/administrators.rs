@@ -1,7 +1,7 @@
 //! Whether a change of a user would leave the node without an administrator.
 
 use super::{AccountError, Accounts, Directory, Result, User};
-use crate::{Caller, Principal};
+use crate::{Caller, Principal, Settings};
 
 /// A user's name, and the record after a change; `None` if the change removes the user.
 type Changed<'a> = (&'a str, Option<&'a User>);
@@ -48,9 +48,9 @@ impl Accounts {
         {
             return Ok(());
         }
+        let (name, _) = changed;
         Err(AccountError::Invalid(format!(
-            "{} is the last administrator: make another one first, or run the command on the node's own machine",
-            changed.0
+            "{name} is the last administrator: make another one first, or run the command on the node's own machine"
         )))
     }
 
@@ -72,30 +72,52 @@ impl Accounts {
     ) -> bool {
         let rules = self.rules.load();
         let settings = &rules.settings;
-        let changed = |name: &str| changed.filter(|(own, _)| *own == name).map(|(_, user)| user);
         let is_enabled = |name: &String| {
-            changed(name).unwrap_or(directory.account(name)).is_none_or(|user| !user.disabled)
+            record_after(changed, name, directory.account(name)).is_none_or(|user| !user.disabled)
         };
-        let is_provider = |issuer: &str| {
-            let mut known = settings.issuer.iter().chain(&settings.former_issuers);
-            settings.issuer.is_some()
-                && known.any(|one| one.trim_end_matches('/') == issuer.trim_end_matches('/'))
-        };
-        let can_log_in = |user: &User| {
-            let is_known = user
-                .identity
-                .as_ref()
-                .is_some_and(|identity| identity.is_of_ldap() || is_provider(&identity.issuer));
-            !user.disabled && (user.password.is_some() || (is_known && !self.is_excluded(user)))
-        };
-        let is_administrator = |(name, user): (&String, &User)| {
-            changed(name).unwrap_or(Some(user)).is_some_and(|user| {
-                can_log_in(user)
-                    && (user.administrator
-                        || settings.administrators.contains(name)
-                        || self.is_administrator_by_group(user))
-            })
-        };
-        in_file.iter().any(is_enabled) || directory.users.iter().any(is_administrator)
+        if in_file.iter().any(is_enabled) {
+            return true;
+        }
+        for (name, stored) in &directory.users {
+            let Some(user) = record_after(changed, name, Some(stored)) else { continue };
+            if !self.can_log_in(settings, user) {
+                continue;
+            }
+            if user.administrator
+                || settings.administrators.contains(name)
+                || self.is_administrator_by_group(user)
+            {
+                return true;
+            }
+        }
+        false
     }
+
+    /// Whether an account is enabled, and has a password or an external identity that is admitted.
+    fn can_log_in(&self, settings: &Settings, user: &User) -> bool {
+        if user.disabled {
+            return false;
+        }
+        if user.password.is_some() {
+            return true;
+        }
+        let Some(identity) = &user.identity else { return false };
+        let has_known_issuer = identity.is_of_ldap() || is_provider(settings, &identity.issuer);
+        has_known_issuer && !self.is_excluded(user)
+    }
+}
+
+/// The record that the user `name` has after a change. `stored` is the record before it.
+fn record_after<'a>(changed: Option<Changed<'a>>, name: &str, stored: Option<&'a User>) -> Option<&'a User> {
+    match changed {
+        Some((changed_name, record)) if changed_name == name => record,
+        _ => stored,
+    }
+}
+
+/// Whether the node has an identity provider, and `issuer` is its current or a former address.
+fn is_provider(settings: &Settings, issuer: &str) -> bool {
+    let mut addresses = settings.issuer.iter().chain(&settings.former_issuers);
+    settings.issuer.is_some()
+        && addresses.any(|address| address.trim_end_matches('/') == issuer.trim_end_matches('/'))
 }

@@ -24,13 +24,15 @@ impl Accounts {
     /// The caller for `user`; `None` if the user cannot log in.
     pub(crate) fn user_caller(&self, file: &Htpasswd, directory: &Directory, user: &str) -> Option<Caller> {
         // If the password file has this name, use the account only if an administrator has linked the two.
-        let own = directory.account(user).filter(|account| account.file_user || file.hash(user).is_none());
+        let own_account =
+            directory.account(user).filter(|account| account.file_user || file.hash(user).is_none());
         // A disabled account blocks its name, even for a user of the password file.
         let is_disabled = directory.account(user).is_some_and(|account| account.disabled);
-        if is_disabled || own.is_some_and(|account| self.is_excluded(account)) {
+        if is_disabled || own_account.is_some_and(|account| self.is_excluded(account)) {
             return None;
         }
         let rules = self.rules.load();
+        // `proof` changes with the password or the linked identity, which revokes the tokens issued before.
         let (policy, mut proof, administrator) = match (file.hash(user), directory.user(user)) {
             (Some(hash), _) => (&rules.policy, hash.to_owned(), false),
             (None, Some(account)) => {
@@ -40,14 +42,14 @@ impl Accounts {
             }
             (None, None) => return None,
         };
-        if let Some(link) = own.and_then(|account| account.link_id.as_deref()) {
+        if let Some(link) = own_account.and_then(|account| account.link_id.as_deref()) {
             proof.push_str(link);
         }
-        let has_groups = own.is_some_and(|account| !self.groups_of(account).is_empty());
+        let has_groups = own_account.is_some_and(|account| !self.groups_of(account).is_empty());
         let rights = AccountRights {
             administrator: administrator
                 || rules.settings.administrators.iter().any(|name| name == user)
-                || own.is_some_and(|account| self.is_administrator_by_group(account)),
+                || own_account.is_some_and(|account| self.is_administrator_by_group(account)),
             account: if has_groups { directory.rights_with_groups(user) } else { directory.rights(user) },
             public: directory.public(),
             login: None,

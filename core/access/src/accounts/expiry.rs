@@ -38,12 +38,20 @@ fn time(unix_ms: u64) -> String {
 impl Directory {
     /// Why the token with this id and secret is refused, if it has expired.
     pub(crate) fn expiry(&self, id: &str, token: &str, now_ms: u64) -> Option<String> {
-        let record = &self.tokens.get(id).filter(|found| found.record.hash == secret::hash(token))?.record;
-        let end = time(record.expires_ms.filter(|end_ms| *end_ms <= now_ms)?);
-        Some(match record.robot {
-            true => format!("the robot {} has expired at {end}: its owner can renew it", record.user()),
-            false => format!("the token has expired at {end}: make a new one"),
-        })
+        let record = &self.tokens.get(id)?.record;
+        if record.hash != secret::hash(token) {
+            return None;
+        }
+        let end_ms = record.expires_ms?;
+        if end_ms > now_ms {
+            return None;
+        }
+        let end = time(end_ms);
+        if record.robot {
+            Some(format!("the robot {} has expired at {end}: its owner can renew it", record.user()))
+        } else {
+            Some(format!("the token has expired at {end}: make a new one"))
+        }
     }
 }
 
@@ -56,7 +64,7 @@ impl Accounts {
             .tokens
             .values()
             .map(|token| &token.record)
-            .filter(|one| one.robot && one.expires_soon(now_ms));
+            .filter(|token| token.robot && token.expires_soon(now_ms));
         let mut robots = Vec::from_iter(robots.map(|robot| (robot.expires_ms.unwrap_or(0), robot.user())));
         robots.sort();
         let named = Vec::from_iter(

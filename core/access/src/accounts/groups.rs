@@ -12,9 +12,9 @@ impl Accounts {
     pub fn groups_of<'a>(&self, user: &'a User) -> &'a BTreeSet<String> {
         static NONE: BTreeSet<String> = BTreeSet::new();
         let age = || Duration::from_millis(self.now_ms().saturating_sub(user.groups_ms.unwrap_or(0)));
-        let counts = user.identity.is_some()
+        let are_valid = user.identity.is_some()
             && self.rules.load().group_rules(user).valid_for.is_none_or(|limit| age() < limit);
-        if counts { &user.groups } else { &NONE }
+        if are_valid { &user.groups } else { &NONE }
     }
 
     /// Whether the user is in a group whose members are administrators.
@@ -31,10 +31,11 @@ impl Accounts {
     /// directory that is no longer configured.
     pub(crate) fn is_excluded(&self, user: &User) -> bool {
         let rules = self.rules.load();
-        let is_admitted = || {
-            (user.ldap_subject().is_none() || rules.ldap.is_some())
-                && rules.group_rules(user).admit(self.groups_of(user), Case::of(user))
-        };
-        user.identity.is_some() && user.password.is_none() && !user.file_user && !is_admitted()
+        let has_only_external_login = user.identity.is_some() && user.password.is_none() && !user.file_user;
+        if !has_only_external_login {
+            return false;
+        }
+        let has_lost_directory = user.ldap_subject().is_some() && rules.ldap.is_none();
+        has_lost_directory || !rules.group_rules(user).admit(self.groups_of(user), Case::of(user))
     }
 }

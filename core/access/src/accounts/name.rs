@@ -41,17 +41,20 @@ pub(crate) fn check(name: &str) -> Result<(), AccountError> {
 pub(crate) fn check_user(name: &str, upstreams: &[String]) -> Result<(), AccountError> {
     check(name)?;
     // Strip the port: in repository names, a registry is written as `HOST_PORT`.
-    let host =
-        name.rsplit_once('_').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(name, |(host, _)| host);
+    let host = match name.rsplit_once('_') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => name,
+    };
     let is_registry = HOST_ENDINGS.iter().any(|ending| host.ends_with(ending))
         || upstreams.iter().any(|upstream| upstream == name);
-    let contents = Namespace::named(host).map(Namespace::contents);
-    match contents.or(is_registry.then_some("the images of another registry")) {
-        None => Ok(()),
-        Some(contents) => Err(AccountError::Invalid(format!(
-            "the name {name} is reserved, because {name}/... holds {contents}: choose another"
-        ))),
-    }
+    let contents = match Namespace::named(host) {
+        Some(namespace) => namespace.contents(),
+        None if is_registry => "the images of another registry",
+        None => return Ok(()),
+    };
+    Err(AccountError::Invalid(format!(
+        "the name {name} is reserved, because {name}/... holds {contents}: choose another"
+    )))
 }
 
 /// The valid name that is closest to `text`, a person's name; empty if `text` has no Latin letter or digit.

@@ -23,9 +23,9 @@ impl Accounts {
             let old = found.ok_or_else(|| AccountError::Unknown(format!("you have no robot {robot}")))?;
             // Check only added grants. Existing grants may stay, even if only an administrator could have made them.
             let is_covered = |new: &&Grant| {
-                old.grants
-                    .iter()
-                    .any(|had| had.repositories == new.repositories && had.permission >= new.permission)
+                old.grants.iter().any(|existing| {
+                    existing.repositories == new.repositories && existing.permission >= new.permission
+                })
             };
             let added = Vec::from_iter(grants.iter().filter(|grant| !is_covered(grant)).cloned());
             if !added.is_empty() {

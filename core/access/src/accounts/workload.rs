@@ -43,10 +43,13 @@ impl Workload {
     pub fn parse<'a>(issuer: &str, conditions: impl Iterator<Item = &'a str>) -> Result<Self> {
         let mut claims = BTreeMap::new();
         for condition in conditions {
-            let pair = condition
-                .split_once('=')
-                .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
-            if pair.is_none_or(|(name, value)| claims.insert(name, value).is_some()) {
+            let is_new_claim = match condition.split_once('=') {
+                Some((name, value)) => {
+                    claims.insert(name.trim().to_owned(), value.trim().to_owned()).is_none()
+                }
+                None => false,
+            };
+            if !is_new_claim {
                 let why = format!(
                     "{condition:?} is invalid, or repeats a claim: write NAME=VALUE, once for each claim"
                 );
@@ -101,10 +104,13 @@ fn names_owner(pattern: &str) -> bool {
 fn matches(pattern: &str, value: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == value };
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = value.strip_prefix(start).and_then(|value| value.strip_suffix(end));
-    inner
-        .and_then(|inner| middle.split('*').try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
-        .is_some()
+    let Some(after_start) = value.strip_prefix(start) else { return false };
+    let Some(mut unmatched) = after_start.strip_suffix(end) else { return false };
+    for part in middle.split('*') {
+        let Some((_, after_part)) = unmatched.split_once(part) else { return false };
+        unmatched = after_part;
+    }
+    true
 }
 
 #[cfg(test)]

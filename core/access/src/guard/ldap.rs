@@ -53,14 +53,19 @@ impl User {
 
     /// The account after the directory has confirmed its person. Sessions end if the password has changed there.
     fn confirmed(&self, person: &Person, now_ms: u64) -> Self {
-        let with_password = |time: &String| {
-            let own = self.link_id.as_deref().and_then(|id| id.split(':').next()).unwrap_or_default();
-            format!("{own}:{:.16}", Digest::sha256(time.as_bytes()).hex())
+        // The link id is `RANDOM:HASH`, with the hash of the time at which the password last changed.
+        let link_id = match &person.password_time {
+            Some(time) => {
+                let random_part =
+                    self.link_id.as_deref().and_then(|id| id.split(':').next()).unwrap_or_default();
+                Some(format!("{random_part}:{:.16}", Digest::sha256(time.as_bytes()).hex()))
+            }
+            None => self.link_id.clone(),
         };
         Self {
             // Keep the existing subject, because members that run earlier releases may not read the entry's id.
             identity: Some(identity_of(person, self.ldap_subject().unwrap_or(&person.subject))),
-            link_id: person.password_time.as_ref().map(with_password).or_else(|| self.link_id.clone()),
+            link_id,
             groups: person.groups.clone(),
             groups_ms: if self.groups == person.groups {
                 self.groups_ms.or(Some(now_ms))
@@ -234,7 +239,8 @@ impl Guard {
         let is_named = rules.settings.administrators.iter().any(|user| user == name)
             || rules.account_policy.rules().iter().any(|rule| rule.users.iter().any(|user| user == name))
             || directory.rights(name).is_some();
-        let is_for_another = is_promised(&rules, directory, name) && !(is_meant && is_named);
+        let is_for_this_person = is_meant && is_named;
+        let is_for_another = is_promised(&rules, directory, name) && !is_for_this_person;
         if is_in_use || is_reserved(&rules, directory, name) || is_for_another {
             return Err(refused(format!("the name {name} is reserved here, or has repositories already")));
         }
@@ -253,10 +259,10 @@ impl Guard {
             let now = self.runtime.clock.monotonic();
             let is_confirmed =
                 self.accounts.current().await.account(name).is_some_and(|user| user.groups_ms.is_some());
-            let holds = |check: &Check| {
+            let is_current = |check: &Check| {
                 now < check.at.saturating_add(ldap.settings.check_every) && check.is_present == is_confirmed
             };
-            let is_present = match check.filter(holds) {
+            let is_present = match check.filter(is_current) {
                 Some(check) => check.is_present,
                 None => {
                     let is_present = self.ask_and_store(&ldap, name, subject).await?;
@@ -267,8 +273,9 @@ impl Guard {
             if !is_present {
                 return Err(Refusal::Invalid);
             }
+            // A mark tells an entry from a later one of the same name; see `ldap/person.rs`.
             let has_no_mark =
-                |account: &User| account.identity.as_ref().is_some_and(|one| one.entry.is_none());
+                |account: &User| account.identity.as_ref().is_some_and(|identity| identity.entry.is_none());
             if by_token
                 && is_name(subject)
                 && self.accounts.current().await.account(name).is_some_and(has_no_mark)
@@ -300,9 +307,11 @@ impl Guard {
                 }
                 Some(_) => account.unconfirmed(&link_id),
                 None => {
-                    let gone =
-                        |one: Identity| Identity { entry: mark_after_absence(subject, one.entry), ..one };
-                    User { identity: account.identity.clone().map(gone), ..account.unconfirmed(&link_id) }
+                    let identity = account.identity.clone().map(|identity| Identity {
+                        entry: mark_after_absence(subject, identity.entry),
+                        ..identity
+                    });
+                    User { identity, ..account.unconfirmed(&link_id) }
                 }
             };
             let is_changed = changed != *account;

@@ -83,15 +83,21 @@ impl Server {
         };
         let both = futures_util::future::select(Box::pin(exchange), Box::pin(drive));
         let ended = timeout(&*runtime.clock, ANSWER_MAX, both).await;
-        let late =
-            if has_entry.load(Ordering::Relaxed) { ServerError::SlowPerson } else { ServerError::Timeout };
-        ended.map_err(|_| late(ANSWER_MAX))?.factor_first().0
+        let Ok(ended) = ended else {
+            if has_entry.load(Ordering::Relaxed) {
+                return Err(ServerError::SlowPerson(ANSWER_MAX));
+            }
+            return Err(ServerError::Timeout(ANSWER_MAX));
+        };
+        let (answer, _unfinished) = ended.factor_first();
+        answer
     }
 }
 
 struct Connection<'a> {
     client: ldap3::Ldap,
     settings: &'a Settings,
+    /// Set once the person's entry is found. A timeout after that concerns this person, not the whole server.
     has_entry: &'a AtomicBool,
 }
 
@@ -104,20 +110,20 @@ impl Connection<'_> {
         }
         let attribute = &self.settings.name_attribute;
         let names = person::texts(&entry, attribute);
-        let Some(first) = names.iter().min() else {
+        let Some(smallest_name) = names.iter().min() else {
             return Err(ServerError::HiddenName { dn: entry.dn.clone(), attribute: attribute.clone() });
         };
         // Require the exact name, apart from case. Servers also ignore blanks and more, and each such spelling would
         // get its own unthrottled password guesses.
         let name = match query {
             Query::Login { name, .. } | Query::Name(name) => {
-                names.iter().find(|own| own.to_lowercase() == name.to_lowercase())
+                names.iter().find(|stored| stored.to_lowercase() == name.to_lowercase())
             }
-            Query::Subject(_) => Some(first),
+            Query::Subject(_) => Some(smallest_name),
         };
         let Some(name) = name else { return Ok(Found::Nobody) };
         // Read the groups before binding as the person, who may not be allowed to read them.
-        let groups = self.groups(&entry.dn, first).await?;
+        let groups = self.groups(&entry.dn, smallest_name).await?;
         if let Query::Login { password, .. } = query
             && !self.has_password(&entry.dn, password).await?
         {

@@ -44,6 +44,9 @@ const STATES: [&str; 5] = [
 /// `ACCOUNTDISABLE` in `userAccountControl`.
 const DISABLED: u64 = 2;
 
+/// The value of `pwdAccountLockedTime` for a lock that only an administrator can lift.
+const LOCKED_PERMANENTLY: &str = "000001010000Z";
+
 /// From 1601, where the times of Active Directory begin, to 1970.
 const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
 
@@ -106,16 +109,23 @@ impl Person {
         created_ms: u64,
         confirmed_ms: Option<u64>,
     ) -> Continuity {
-        match (mark, self.created_ms) {
-            _ if !is_name(subject) => Continuity::Same,
-            (Some(mark), _) if self.marks.iter().any(|own| own == mark) => Continuity::Same,
-            (Some(mark), _) if mark.starts_with(PASSWORD_MARK) => Continuity::Unproven,
-            (Some(_), _) => Continuity::Other,
-            (None, Some(added_ms)) if added_ms > confirmed_ms.unwrap_or(created_ms) + CLOCK_SKEW_MS => {
+        if !is_name(subject) {
+            return Continuity::Same;
+        }
+        if let Some(mark) = mark {
+            if self.marks.iter().any(|current| current == mark) {
+                return Continuity::Same;
+            }
+            // A password mark also differs if the same person has changed the password.
+            return if mark.starts_with(PASSWORD_MARK) { Continuity::Unproven } else { Continuity::Other };
+        }
+        // Without a mark, an entry that is newer than the last confirmation belongs to somebody else.
+        match self.created_ms {
+            Some(added_ms) if added_ms > confirmed_ms.unwrap_or(created_ms) + CLOCK_SKEW_MS => {
                 Continuity::Other
             }
-            (None, None) if confirmed_ms.is_none() => Continuity::Unproven,
-            (None, _) => Continuity::Same,
+            None if confirmed_ms.is_none() => Continuity::Unproven,
+            _ => Continuity::Same,
         }
     }
 }
@@ -127,8 +137,13 @@ pub(crate) fn is_name(subject: &str) -> bool {
 
 /// The mark that an account gets when its entry is missing. The old mark stays only if no later entry can have it.
 pub(crate) fn mark_after_absence(subject: &str, mark: Option<String>) -> Option<String> {
-    let lasting = mark.filter(|mark| !mark.starts_with(PASSWORD_MARK));
-    is_name(subject).then(|| lasting.unwrap_or_else(|| GONE.to_owned()))
+    if !is_name(subject) {
+        return None;
+    }
+    match mark {
+        Some(mark) if !mark.starts_with(PASSWORD_MARK) => Some(mark),
+        _ => Some(GONE.to_owned()),
+    }
 }
 
 /// Reads a generalised time (RFC 4517, section 3.3.13). Servers write it in UTC.
@@ -204,7 +219,7 @@ pub(super) fn is_disabled(entry: &SearchEntry, now_ms: u64) -> bool {
     number(control) & DISABLED != 0
         || (1..=now_ms + WINDOWS_EPOCH_MS).contains(&expires_ms)
         || lock.is_some_and(|lock| lock.eq_ignore_ascii_case("true"))
-        || locked_since == Some("000001010000Z")
+        || locked_since == Some(LOCKED_PERMANENTLY)
         || principal_expires.and_then(unix_ms).is_some_and(|end_ms| (1..=now_ms).contains(&end_ms))
 }
 

@@ -99,8 +99,12 @@ impl Account {
                 Self { kind, fields: fields::of_user(&user), created_ms: user.created_ms }
             }
             Kind::Organisation => {
-                let one = decode(key, text)?;
-                Self { kind, fields: fields::of_organisation(&one), created_ms: one.created_ms }
+                let organisation = decode(key, text)?;
+                Self {
+                    kind,
+                    fields: fields::of_organisation(&organisation),
+                    created_ms: organisation.created_ms,
+                }
             }
         })
     }
@@ -133,10 +137,13 @@ pub(super) fn identities(record: &VersionedRow) -> impl Iterator<Item = Identity
 
 /// Deletes the fields of removed accounts, with their passwords.
 pub(super) fn drop_removed(record: &mut VersionedRow) {
-    let removed: Vec<_> =
-        identities(record).filter(|one| one.state >= State::Removed).map(|one| one.id).collect();
-    let is_removed =
-        |field: &str| field.split_once('/').is_some_and(|(id, _)| removed.iter().any(|one| one == id));
+    let removed: Vec<_> = identities(record)
+        .filter(|identity| identity.state >= State::Removed)
+        .map(|identity| identity.id)
+        .collect();
+    let is_removed = |field: &str| {
+        field.split_once('/').is_some_and(|(id, _)| removed.iter().any(|removed_id| removed_id == id))
+    };
     record.fields.retain(|field, _| !is_removed(field));
 }
 
@@ -166,7 +173,8 @@ impl Table {
     /// Whether an account is removed, and no other one had its name at the same time, as across a partition.
     pub(super) fn is_removed_without_namesake(&self, name: &str, id: &str) -> bool {
         let all = self.identities(name);
-        let Some(removed) = all.iter().find(|one| one.id == id && one.state == State::Removed) else {
+        let Some(removed) = all.iter().find(|identity| identity.id == id && identity.state == State::Removed)
+        else {
             return false;
         };
         all.iter()
@@ -174,6 +182,7 @@ impl Table {
             .all(|other| removed.precedes(other) || other.precedes(removed))
     }
 
+    /// The accounts that have lost a name to another account, and whose conflict is not resolved yet.
     fn losers(&self, name: &str) -> Vec<Identity> {
         let holder = self.holder(name);
         let mut all = self.identities(name);
@@ -203,8 +212,9 @@ impl Table {
             }
         }
         let conflicts = self.conflicts_of(name);
-        let withheld =
-            Withheld { repositories: conflicts.into_iter().flat_map(|one| one.repositories).collect() };
+        let withheld = Withheld {
+            repositories: conflicts.into_iter().flat_map(|conflict| conflict.repositories).collect(),
+        };
         vec![
             (format!("{USER}{name}"), user),
             (format!("{ORGANISATION}{name}"), organisation),
@@ -216,7 +226,7 @@ impl Table {
     pub(super) fn write_account(&mut self, name: &str, account: Account, now: Stamp) {
         let holder = self.holder(name);
         if let Some(holder) =
-            holder.filter(|one| (one.kind, one.created_ms) == (account.kind, account.created_ms))
+            holder.filter(|holder| (holder.kind, holder.created_ms) == (account.kind, account.created_ms))
         {
             return self.set_fields(&key(name), &format!("{}/", holder.id), account.fields, now);
         }
@@ -266,13 +276,13 @@ impl Table {
         let (name, _) = repository.split_once('/')?;
         let record = self.record(&key(name))?;
         let prefix = format!("{}/{REPOSITORY}", self.holder(name)?.id);
-        let one = format!("{prefix}{repository}");
-        let all = format!("{prefix}{name}/**");
-        if record.fields.contains_key(&one) || record.fields.contains_key(&all) {
+        let repository_field = format!("{prefix}{repository}");
+        let namespace_field = format!("{prefix}{name}/**");
+        if record.fields.contains_key(&repository_field) || record.fields.contains_key(&namespace_field) {
             return None;
         }
         let has_room = record.below(&prefix).count() < REPOSITORIES_MAX;
-        Some((key(name), if has_room { one } else { all }))
+        Some((key(name), if has_room { repository_field } else { namespace_field }))
     }
 
     /// The accounts that have lost this name.

@@ -48,6 +48,8 @@ impl Table {
             own.rows.keys().any(|key| key.starts_with(TOKEN_KEY_ROWS) && self.record(key).is_some());
         let mut added = Self::default();
         let mut findings = Findings::default();
+
+        // Separate the accounts from the other rows.
         let mut others = Vec::new();
         let mut accounts = Vec::new();
         for (key, text) in &own.rows {
@@ -56,7 +58,9 @@ impl Table {
                 // Take the node's rule order only if it was never a member. Its rules are then separate from the
                 // swarm's, and the two lists have no order between them.
                 None if key.starts_with(RULE_ORDER) => {
-                    others.extend((!was_member).then(|| (key.clone(), Some(text.clone()))));
+                    if !was_member {
+                        others.push((key.clone(), Some(text.clone())));
+                    }
                 }
                 None if self.takes_row(key, text, &mut findings) => {
                     others.push((key.clone(), Some(text.clone())))
@@ -64,13 +68,18 @@ impl Table {
                 None => {}
             }
         }
+
+        // Write the accounts, users first, and then the other rows into a table of their own.
         accounts.sort_by_key(|(_, account)| account.kind != Kind::User);
         let mut lost = BTreeMap::new();
         for (name, mut account) in accounts {
             let kind = account.kind.as_str();
             let same = self.same_identity(name, &account, was_member);
             let holder = self.holder(name);
-            let gets_name = same.as_ref().map_or(holder.is_none(), |same| Some(same) == holder.as_ref());
+            let gets_name = match &same {
+                Some(same) => Some(same) == holder.as_ref(),
+                None => holder.is_none(),
+            };
             if gets_name && same.is_none() {
                 let role = if account.fields.contains_key("administrator") { "administrator" } else { kind };
                 findings.additions.push(format!("the {role} {name}"));
@@ -92,22 +101,29 @@ impl Table {
                     added.create_account(name, same.id, account, now);
                 }
                 (None, holder) => {
-                    lost.extend(holder.map(|holder| (name, (kind, holder.kind.as_str()))));
+                    if let Some(holder) = holder {
+                        lost.insert(name, (kind, holder.kind.as_str()));
+                    }
                     added.write_account(name, account, now);
                 }
             }
         }
         added.write(&others, now)?;
-        own.repositories.keys().for_each(|repository| added.claim(repository, now));
-        for (name, (kind, other)) in &lost {
-            let withheld = match own.repositories.keys().filter(|one| namespace_of(one) == *name).count() {
+        for repository in own.repositories.keys() {
+            added.claim(repository, now);
+        }
+
+        // Report the lost names and repositories, then merge the two tables.
+        for (name, (kind, holder_kind)) in &lost {
+            let below_name = own.repositories.keys().filter(|repository| namespace_of(repository) == *name);
+            let withheld = match below_name.count() {
                 0 => String::new(),
                 count => format!(
                     "; {count} repositories below {name}/ are withheld until `dockless swarm resolve {name}`"
                 ),
             };
             findings.conflicts.push(format!(
-                "the {kind} {name} is disabled with its tokens and memberships, because another {other} has the name{withheld}"
+                "the {kind} {name} is disabled with its tokens and memberships, because another {holder_kind} has the name{withheld}"
             ));
         }
         findings.conflicts.extend(self.handovers(own, &added, &lost.into_keys().collect()));
@@ -167,8 +183,11 @@ impl Table {
         {
             findings.additions.push(format!("public access to {pattern}"));
         }
+        if key.starts_with(LOGOUT) {
+            return true;
+        }
         // Never take the node's token keys: the members of another swarm may know them.
-        key.starts_with(LOGOUT) || !(is_known || key.starts_with(TOKEN_KEY_ROWS))
+        !is_known && !key.starts_with(TOKEN_KEY_ROWS)
     }
 
     /// Describes the node's private repositories that would pass to accounts of the swarm.

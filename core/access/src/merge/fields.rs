@@ -76,7 +76,9 @@ pub(super) fn of_organisation(organisation: &Organisation) -> Fields {
         // Sort so that, of two grants for one pattern, the wider grant is inserted last and wins.
         grants.sort_by_key(|grant| grant.permission);
         fields.extend(
-            grants.iter().map(|one| (format!("grant/{team}/{}", one.repositories), json!(one.permission))),
+            grants
+                .iter()
+                .map(|grant| (format!("grant/{team}/{}", grant.repositories), json!(grant.permission))),
         );
         let groups = groups.get(team).into_iter().flatten();
         fields.extend(groups.map(|group| (format!("group/{team}/{group}"), Value::Bool(true))));
@@ -105,9 +107,11 @@ pub(super) fn organisation(fields: &Fields, created_ms: u64) -> Organisation {
                 team.members.insert(item.to_owned());
             }
             "grant" => {
-                let grant = Pattern::parse(item).ok().zip(read(value));
-                team.grants
-                    .extend(grant.map(|(repositories, permission)| Grant { repositories, permission }));
+                if let Ok(repositories) = Pattern::parse(item)
+                    && let Some(permission) = read(value)
+                {
+                    team.grants.push(Grant { repositories, permission });
+                }
             }
             "group" => {
                 organisation.groups.entry(name.to_owned()).or_default().insert(item.to_owned());
@@ -143,8 +147,12 @@ pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
             "password" | "groups" => 0,
             "disabled" => if_present,
             // An unlink wins over a link, and a link wins over a first login.
-            "link" => u8::from(!value["id"].is_null()) * (1 + u8::from(value["identity"].is_null())),
-            "member" => 2 * if_removed + u8::from(value == "member"),
+            "link" if value["id"].is_null() => 0,
+            "link" if value["identity"].is_null() => 2,
+            "link" => 1,
+            // A removal wins over the role `member`, and that wins over the role `owner`.
+            "member" if value.is_null() => 2,
+            "member" => u8::from(value == "member"),
             "grant" => match read(value) {
                 Some(Permission::Delete) => 0,
                 Some(Permission::Push) => 1,

@@ -20,16 +20,16 @@ impl Table {
         let keys: BTreeSet<String> = self.keys("").chain(trusted.keys("")).cloned().collect();
         let mut discarded = BTreeSet::new();
         for key in keys {
-            let own = self.own_stamps(&key);
-            let base = trusted.record(&key);
-            let mut record = base.cloned();
+            let own_stamps = self.own_stamps(&key);
+            let trusted_record = trusted.record(&key);
+            let mut record = trusted_record.cloned();
             for (field, version) in self.record(&key).into_iter().flat_map(|record| record.versions()) {
-                if base.is_some_and(|base| base.has_seen(version.stamp)) {
+                if trusted_record.is_some_and(|trusted_record| trusted_record.has_seen(version.stamp)) {
                     continue;
                 }
                 let is_harmless =
                     version.stamp.time_ms < excluded_ms || revokes(trusted, &key, field, &version.value);
-                if own.contains(&version.stamp) && is_harmless {
+                if own_stamps.contains(&version.stamp) && is_harmless {
                     record.get_or_insert_default().add(field, version.clone());
                 } else {
                     discarded.insert(key.clone());
@@ -54,8 +54,9 @@ fn revokes(trusted: &Table, key: &str, field: &str, value: &Value) -> bool {
     if key.starts_with(RULES) && trusted.row(key).is_some() {
         return rule::belongs_to_removal(field, value);
     }
-    let grants = key.starts_with(TOKEN)
+    let is_granting_row = key.starts_with(TOKEN)
         || key.starts_with(PUBLIC)
         || fields::list_of(key).is_some_and(|list| fields::GRANTING_LISTS.contains(&list));
-    key.starts_with(LOGOUT) || (grants && field == ROW && value.is_null())
+    let is_deletion = field == ROW && value.is_null();
+    key.starts_with(LOGOUT) || (is_granting_row && is_deletion)
 }

@@ -86,13 +86,13 @@ impl VersionedRow {
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = Self { forget_ms: self.forget_ms.max(other.forget_ms), ..Self::default() };
-        for (one, two) in [(self, other), (other, self)] {
-            for (writer, time_ms) in &one.seen {
+        for (side, opposite) in [(self, other), (other, self)] {
+            for (writer, time_ms) in &side.seen {
                 let seen_ms = merged.seen.entry(*writer).or_default();
                 *seen_ms = (*seen_ms).max(*time_ms);
             }
-            for (field, version) in one.versions() {
-                if !two.has_seen(version.stamp) || two.has(field, version.stamp) {
+            for (field, version) in side.versions() {
+                if !opposite.has_seen(version.stamp) || opposite.has(field, version.stamp) {
                     merged.fields.entry(field.clone()).or_default().push(version.clone());
                 }
             }
@@ -168,7 +168,8 @@ impl VersionedRow {
         old.retain(|(_, writer)| !current.contains(writer));
         old.sort_unstable();
         // Keep the most recent superseded writers, because their versions may still be in transit.
-        old.truncate(old.len().saturating_sub(WRITERS_MAX / 2).min(surplus));
+        let forgettable = old.len().saturating_sub(WRITERS_MAX / 2);
+        old.truncate(forgettable.min(surplus));
         for (_, writer) in old {
             self.seen.remove(&writer);
         }

@@ -43,12 +43,29 @@ pub(super) fn is_rule(key: &str) -> bool {
 enum Place {
     /// A key of the row next to `value`: the rule's position or name.
     Row(String),
+    /// A key of the rule with a single value.
     Value(String),
+    /// An item of the set with this key.
     Item(String),
 }
 
-/// The parts of a row in their order, each with the name of its field; `None` if this release cannot read it.
-fn parts(text: &str) -> Option<Vec<(String, Place, Value)>> {
+/// One independently merged piece of a rule.
+struct Part {
+    /// The name of the field that records changes of this part.
+    field: String,
+    place: Place,
+    value: Value,
+}
+
+/// A part of the merged rule, with the value that has won.
+struct MergedPart<'a> {
+    field: &'a str,
+    place: &'a Place,
+    value: &'a Value,
+}
+
+/// The parts of a row in their order; `None` if this release cannot read it.
+fn parts(text: &str) -> Option<Vec<Part>> {
     let mut row: Map<String, Value> = serde_json::from_str(text).ok()?;
     let Value::Object(rule) = row.remove("value")? else {
         return None;
@@ -56,31 +73,36 @@ fn parts(text: &str) -> Option<Vec<(String, Place, Value)>> {
     if row.get("version") != Some(&json!(1)) {
         return None;
     }
-    let mut parts: Vec<_> =
-        row.into_iter().map(|(name, value)| (format!("row/{name}"), Place::Row(name), value)).collect();
+    let mut parts: Vec<_> = row
+        .into_iter()
+        .map(|(name, value)| Part { field: format!("row/{name}"), place: Place::Row(name), value })
+        .collect();
     for (name, value) in rule {
         let items = match value {
             Value::Array(items) => items,
-            one if PATTERNS.contains(&name.as_str()) => vec![one],
+            pattern if PATTERNS.contains(&name.as_str()) => vec![pattern],
             value => {
-                parts.push((format!("value/{name}"), Place::Value(name), value));
+                parts.push(Part { field: format!("value/{name}"), place: Place::Value(name), value });
                 continue;
             }
         };
         for item in items {
             let hash = Digest::sha256(item.to_string().as_bytes());
-            parts.push((format!("item/{name}/{:.16}", hash.hex()), Place::Item(name.clone()), item));
+            let field = format!("item/{name}/{:.16}", hash.hex());
+            parts.push(Part { field, place: Place::Item(name.clone()), value: item });
         }
     }
     Some(parts)
 }
 
 /// The field values for these parts. An item's field holds only `true`, because the field name identifies the item.
-fn field_values(parts: &[(String, Place, Value)]) -> BTreeMap<String, Value> {
-    let value = |place: &Place, value: &Value| {
-        if matches!(place, Place::Item(_)) { json!(true) } else { value.clone() }
-    };
-    parts.iter().map(|(field, place, part)| (field.clone(), value(place, part))).collect()
+fn field_values(parts: &[Part]) -> BTreeMap<String, Value> {
+    let mut values = BTreeMap::new();
+    for part in parts {
+        let value = if matches!(part.place, Place::Item(_)) { json!(true) } else { part.value.clone() };
+        values.insert(part.field.clone(), value);
+    }
+    values
 }
 
 /// The part fields to write when a rule's row changes from `before` to `after`. A new rule needs none.
@@ -113,7 +135,7 @@ struct Edit {
     stamp: Stamp,
     /// Whether the edit recorded which parts it changed. If not, it counts as a write of all parts.
     has_fields: bool,
-    parts: Vec<(String, Place, Value)>,
+    parts: Vec<Part>,
     values: BTreeMap<String, Value>,
 }
 
@@ -133,7 +155,8 @@ impl<'a> Concurrent<'a> {
     ) -> Option<Self> {
         let edit = |Version { stamp, value, .. }: &Version| {
             let parts = parts(value.as_str()?)?;
-            let has_fields = record.field(EDITED).iter().any(|one| one.stamp == *stamp && one.value == true);
+            let has_fields =
+                record.field(EDITED).iter().any(|marker| marker.stamp == *stamp && marker.value == true);
             Some(Edit { stamp: *stamp, has_fields, values: field_values(&parts), parts })
         };
         let edits: Vec<_> = versions.rev().map(edit).collect::<Option<_>>()?;
@@ -142,34 +165,42 @@ impl<'a> Concurrent<'a> {
 
     /// The row that combines all edits; `None` if together they leave a rule that applies to nothing.
     pub(super) fn merged(&self) -> Option<String> {
-        let mut known = BTreeSet::new();
-        let all = self.edits.iter().flat_map(|edit| &edit.parts).filter(|(field, ..)| known.insert(field));
-        let mut kept: Vec<(&String, &Place, &Value)> = Vec::new();
-        for (field, place, item) in all {
-            let value = self
-                .value_of(field, place)
-                .map(|value| if let Place::Item(_) = place { item } else { value });
-            kept.extend(value.map(|value| (field, place, value)));
+        // Choose the value of each part that any edit has.
+        let mut seen_fields = BTreeSet::new();
+        let mut merged = Vec::new();
+        for part in self.edits.iter().flat_map(|edit| &edit.parts) {
+            if !seen_fields.insert(&part.field) {
+                continue;
+            }
+            let Some(winner) = self.value_of(&part.field, &part.place) else { continue };
+            // The field of an item holds only `true`, so take the item itself.
+            let value = if matches!(part.place, Place::Item(_)) { &part.value } else { winner };
+            merged.push(MergedPart { field: &part.field, place: &part.place, value });
         }
         if self.list == "access.rules" {
-            self.drop_combined_grants(&mut kept);
+            self.drop_combined_grants(&mut merged);
         }
-        for (field, place, item) in self.edits.iter().flat_map(|edit| &edit.parts) {
+
+        // Handle the sets that every edit has, but that the merge has emptied.
+        for Part { field, place, value } in self.edits.iter().flat_map(|edit| &edit.parts) {
             let Place::Item(name) = place else { continue };
-            let has_set = |edit: &Edit| edit.parts.iter().any(|(_, other, _)| other == place);
-            if !kept.iter().any(|(_, other, _)| *other == place) && self.edits.iter().all(has_set) {
+            let is_emptied = !merged.iter().any(|part| part.place == place);
+            let has_set = |edit: &Edit| edit.parts.iter().any(|part| part.place == *place);
+            if is_emptied && self.edits.iter().all(has_set) {
                 if SUBJECTS.contains(&name.as_str()) {
                     return None;
                 }
                 // Keep one item rather than an empty set: without keys or subjects, a trust policy would accept more
                 // than either side does.
-                kept.push((field, place, item));
+                merged.push(MergedPart { field, place, value });
             }
         }
+
+        // Assemble the row.
         let mut row = Map::new();
         let mut rule = Map::new();
         let mut sets = BTreeMap::<_, Vec<_>>::new();
-        for (_, place, value) in kept {
+        for MergedPart { place, value, .. } in merged {
             match place {
                 Place::Row(name) => drop(row.insert(name.clone(), value.clone())),
                 Place::Value(name) => drop(rule.insert(name.clone(), value.clone())),
@@ -188,39 +219,40 @@ impl<'a> Concurrent<'a> {
             return latest;
         }
         let recorded = self.record.field(field).iter();
-        let recorded = recorded.map(|one| (one.stamp, Some(&one.value).filter(|value| !value.is_null())));
+        let recorded =
+            recorded.map(|version| (version.stamp, Some(&version.value).filter(|value| !value.is_null())));
         let unrecorded = self.edits.iter().filter(|edit| !edit.has_fields);
         let writes = recorded.chain(unrecorded.map(|edit| (edit.stamp, edit.values.get(field))));
         let Place::Item(set) = place else {
             return writes.max_by_key(|(stamp, _)| *stamp).map_or(latest, |(_, value)| value);
         };
-        let protects = matches!(
+        let presence_is_stricter = matches!(
             (self.list, set.as_str()),
             ("tags.immutable" | "storage.quotas", _) | ("trust.policy", "repositories") | (_, "keep_tags")
         );
-        let strictest =
-            writes.map(|(_, value)| value.is_some()).max_by_key(|is_present| *is_present == protects);
-        if strictest.unwrap_or(protects) {
-            self.edits.iter().find_map(|edit| edit.values.get(field))
-        } else {
-            None
-        }
+        let strictest = writes
+            .map(|(_, value)| value.is_some())
+            .max_by_key(|is_present| *is_present == presence_is_stricter);
+        let keeps_item = strictest.unwrap_or(presence_is_stricter);
+        if keeps_item { self.edits.iter().find_map(|edit| edit.values.get(field)) } else { None }
     }
 
     /// Keeps the additions of only one side if combining them would grant something new. If one side added a user and
     /// the other a repository, nobody has given that user that repository.
-    fn drop_combined_grants(&self, kept: &mut Vec<(&String, &Place, &Value)>) {
-        let lacks = |edit: &Edit, (field, place, _): &(&String, &Place, &Value)| {
-            matches!(place, Place::Item(_)) && !edit.values.contains_key(*field)
+    fn drop_combined_grants(&self, merged: &mut Vec<MergedPart<'_>>) {
+        let lacks = |edit: &Edit, part: &MergedPart<'_>| {
+            matches!(part.place, Place::Item(_)) && !edit.values.contains_key(part.field)
         };
-        let mut added = kept.iter().filter(|part| self.edits.iter().any(|edit| lacks(edit, part)));
-        let is_combined = added.next().is_some_and(|first| added.any(|other| other.1 != first.1));
+        let mut added = merged.iter().filter(|part| self.edits.iter().any(|edit| lacks(edit, part)));
+        let Some(first_added) = added.next() else { return };
+        let adds_to_several_sets = added.any(|part| part.place != first_added.place);
+        if !adds_to_several_sets {
+            return;
+        }
         let widest =
-            self.edits.iter().min_by_key(|edit| kept.iter().filter(|part| lacks(edit, part)).count());
-        if let Some(widest) = widest
-            && is_combined
-        {
-            kept.retain(|part| !lacks(widest, part));
+            self.edits.iter().min_by_key(|edit| merged.iter().filter(|part| lacks(edit, part)).count());
+        if let Some(widest) = widest {
+            merged.retain(|part| !lacks(widest, part));
         }
     }
 }
@@ -230,7 +262,9 @@ pub(super) fn all_orders(versions: &[Version]) -> String {
     let mut lists = Vec::new();
     for version in versions {
         for list in fields::parsed(&version.value)["lists"].as_array().into_iter().flatten() {
-            lists.extend((!lists.contains(list)).then(|| list.clone()));
+            if !lists.contains(list) {
+                lists.push(list.clone());
+            }
         }
     }
     json!({ "version": 1, "lists": lists }).to_string()

@@ -239,7 +239,9 @@ impl Table {
         }
         let text = self.winner(key, ROW, versions)?.value.as_str()?;
         if rule::is_rule(key) && versions.len() > 1 {
-            let edits = versions.iter().filter(|one| !one.value.is_null() && self.is_valid(&one.bindings));
+            let edits = versions
+                .iter()
+                .filter(|version| !version.value.is_null() && self.is_valid(&version.bindings));
             if let Some(concurrent) = rule::Concurrent::read(key, record, edits) {
                 return concurrent.merged();
             }
@@ -303,23 +305,25 @@ impl Table {
             .collect()
     }
 
+    /// The version of a field that counts: the strictest of the valid ones, and of those the latest.
     fn winner<'a>(&self, key: &str, field: &str, versions: &'a [Version]) -> Option<&'a Version> {
         let record = self.record(key)?;
         let name = field.split_once('/').map_or(field, |(_, name)| name);
-        let valid =
-            versions.iter().filter(|one| self.is_valid(&one.bindings) && team::counts(record, field, one));
+        let valid = versions
+            .iter()
+            .filter(|version| self.is_valid(&version.bindings) && team::applies(record, field, version));
         valid.max_by_key(|version| (fields::strictness(key, name, &version.value), version.stamp))
     }
 
     /// Whether the bound names still refer to the same accounts as when the value was written.
     fn is_valid(&self, bindings: &Bindings) -> bool {
-        let holds =
+        let still_holds_name =
             |name: &str, id: &str| id.is_empty() || self.holder(name).is_some_and(|holder| holder.id == id);
-        bindings.owners.iter().all(|(name, id)| holds(name, id))
+        bindings.owners.iter().all(|(name, id)| still_holds_name(name, id))
             && bindings
                 .mentions
                 .iter()
-                .all(|(name, id)| holds(name, id) || self.is_removed_without_namesake(name, id))
+                .all(|(name, id)| still_holds_name(name, id) || self.is_removed_without_namesake(name, id))
     }
 
     /// Writes the fields of an account that differ from `wanted`.
@@ -337,10 +341,14 @@ impl Table {
             return;
         }
         let mut record = self.record(key).cloned().unwrap_or_default();
-        let harmless_ms = match &values[0].1 {
-            _ if key.starts_with(JOB) => Some(now.time_ms),
-            text if key.starts_with(TOKEN) => fields::parsed(text)["expires_ms"].as_u64(),
-            _ => None,
+        // From this time on, it does no harm if the deleted row reappears.
+        let harmless_ms = if key.starts_with(JOB) {
+            Some(now.time_ms)
+        } else if key.starts_with(TOKEN) {
+            let (_, text) = &values[0];
+            fields::parsed(text)["expires_ms"].as_u64()
+        } else {
+            None
         };
         // All members forget at the same midnight, so that their checksums differ only for a moment.
         let forget_ms =
@@ -399,13 +407,14 @@ impl Table {
         for key in self.dependents_of(name) {
             let mut unbound = Vec::new();
             for (field, versions) in self.record(&key).into_iter().flat_map(|record| &record.fields) {
-                let waits =
-                    |one: &Version| one.bindings.all().any(|(other, id)| other == name && id.is_empty());
-                if versions.iter().any(waits) {
-                    let winner = self.winner(&key, field, versions);
-                    unbound.extend(
-                        winner.filter(|one| waits(one)).map(|one| (field.clone(), one.value.clone())),
-                    );
+                let awaits_account = |version: &Version| {
+                    version.bindings.all().any(|(bound, id)| bound == name && id.is_empty())
+                };
+                if versions.iter().any(awaits_account)
+                    && let Some(winner) = self.winner(&key, field, versions)
+                    && awaits_account(winner)
+                {
+                    unbound.push((field.clone(), winner.value.clone()));
                 }
             }
             if !rule::is_rule(&key) {
@@ -442,6 +451,8 @@ impl Table {
         if new.as_ref().map(|entry| entry.checksum) == self.entries.get(key).map(|entry| entry.checksum) {
             return;
         }
+
+        // Replace the old entry with the new one in all indexes.
         let identities_before = name.map(|name| self.identities(name));
         if let Some(old) = self.entries.remove(key) {
             self.buckets[bucket] ^= old.checksum;
@@ -459,6 +470,8 @@ impl Table {
             self.entries.insert(key.to_owned(), new);
         }
         self.changed.insert(key.to_owned());
+
+        // A change of an account can start a name conflict, and affects the records that are bound to its name.
         if let Some(name) = name {
             let identities = self.identities(name);
             if identities.len() > 1 || self.record(key).is_some_and(team::has_namesakes) {

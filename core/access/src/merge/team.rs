@@ -48,7 +48,7 @@ pub(super) fn bind(record: &VersionedRow, values: &mut [(String, Value, Bindings
 }
 
 /// Whether a version applies. It does not if it was written for a different team than the current holder of the name.
-pub(super) fn counts(record: &VersionedRow, field: &str, version: &Version) -> bool {
+pub(super) fn applies(record: &VersionedRow, field: &str, version: &Version) -> bool {
     let Some(team) = team_field(field) else { return true };
     if version.value.is_null() {
         return true;
@@ -78,12 +78,12 @@ impl Table {
         };
         let prefix = format!("{}/", holder.id);
         let values = self.fields_of(organisation, &holder);
-        let own = Some(format!("{prefix}team/{team}"));
+        let existence_field = Some(format!("{prefix}team/{team}"));
         let overruled = record.below(&prefix).filter_map(|(name, versions)| {
             let field = format!("{prefix}{name}");
             let value = values.get(name).cloned().unwrap_or_default();
-            let is_lost = |version: &Version| !counts(record, &field, version) && version.value != value;
-            (team_field(&field) == own && versions.iter().any(is_lost)).then_some((field, value))
+            let is_lost = |version: &Version| !applies(record, &field, version) && version.value != value;
+            (team_field(&field) == existence_field && versions.iter().any(is_lost)).then_some((field, value))
         });
         overruled.collect()
     }

@@ -46,9 +46,12 @@ impl Claims {
     }
 
     fn check(&self, expected: &Expected<'_>) -> Result<(), ProviderError> {
-        let has_others = matches!(&self.aud, Audience::Many(audiences) if audiences.len() > 1);
-        let is_for_us = self.aud.has(expected.client_id)
-            && (!has_others || self.azp.as_deref() == Some(expected.client_id));
+        let has_several_audiences = matches!(&self.aud, Audience::Many(audiences) if audiences.len() > 1);
+        // `azp` names the client to which the token was issued. A token with several audiences must have it.
+        let is_issued_to_us = match self.azp.as_deref() {
+            Some(client_id) => client_id == expected.client_id,
+            None => !has_several_audiences,
+        };
         let refused = |what| Err(ProviderError::InvalidResponse(what));
         if self.iss != expected.issuer {
             return refused("an ID token of another issuer");
@@ -56,7 +59,7 @@ impl Claims {
         if self.sub.is_empty() {
             return refused("an ID token without a subject");
         }
-        if !is_for_us || self.azp.as_deref().is_some_and(|azp| azp != expected.client_id) {
+        if !self.aud.has(expected.client_id) || !is_issued_to_us {
             return refused("an ID token for another client");
         }
         if self.nonce.as_deref() != Some(expected.nonce) {

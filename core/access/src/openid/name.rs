@@ -12,7 +12,7 @@ pub(crate) fn name_of(claims: &Claims, claim: &str, domains: &[String]) -> (Stri
     let is_admitted = |address: &str| {
         address
             .rsplit_once('@')
-            .is_some_and(|(_, domain)| domains.iter().any(|one| one.eq_ignore_ascii_case(domain)))
+            .is_some_and(|(_, domain)| domains.iter().any(|admitted| admitted.eq_ignore_ascii_case(domain)))
     };
     let is_email = email.is_some_and(|email| email.eq_ignore_ascii_case(text));
     let verified = if is_email { claims.email_verified() } else { None };
@@ -30,7 +30,8 @@ pub(crate) fn name_of(claims: &Claims, claim: &str, domains: &[String]) -> (Stri
     } else {
         NameProof::Unverified
     };
-    (text.rsplit_once('@').map_or(text, |(person, _)| person).to_ascii_lowercase(), proof)
+    let without_domain = text.rsplit_once('@').map_or(text, |(person, _)| person);
+    (without_domain.to_ascii_lowercase(), proof)
 }
 
 #[cfg(test)]

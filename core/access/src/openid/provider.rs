@@ -136,17 +136,18 @@ impl OpenIdProvider {
             })
         };
         let mut methods = endpoints.token_endpoint_auth_methods_supported.iter().flatten();
-        let refused = self.method_refused.load(Ordering::Relaxed);
-        let in_body = methods.any(|method| method == "client_secret_post") != refused;
+        let default_is_in_body = methods.any(|method| method == "client_secret_post");
+        let is_default_refused = self.method_refused.load(Ordering::Relaxed);
+        let in_body = if is_default_refused { !default_is_in_body } else { default_is_in_body };
         match send(in_body).await {
             // Do not retry after `invalid_grant`: a wrong code says nothing about how the client authenticates.
-            Err(ProviderError::Refused(first)) if first != "invalid_grant" => {
+            Err(ProviderError::Refused(first_refusal)) if first_refusal != "invalid_grant" => {
                 // Switch before the retry: even if the first attempt has used up the code, the next login then
                 // succeeds.
-                self.method_refused.store(!refused, Ordering::Relaxed);
-                send(!in_body).await.map_err(|_| ProviderError::Refused(first))
+                self.method_refused.store(!is_default_refused, Ordering::Relaxed);
+                send(!in_body).await.map_err(|_| ProviderError::Refused(first_refusal))
             }
-            done => done,
+            result => result,
         }
     }
 
@@ -242,8 +243,11 @@ impl IdentityProvider for OpenIdProvider {
         let nonce = random(RANDOM_BYTES);
         let verifier = random(VERIFIER_BYTES);
         let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(verifier.as_bytes()));
-        let scope =
-            self.settings.scopes.iter().fold("openid profile email".to_owned(), |all, one| all + " " + one);
+        let mut scope = "openid profile email".to_owned();
+        for extra in &self.settings.scopes {
+            scope.push(' ');
+            scope.push_str(extra);
+        }
         let url = Url::parse_with_params(
             &endpoints.authorization_endpoint,
             [
@@ -283,10 +287,9 @@ impl IdentityProvider for OpenIdProvider {
         let expected = Expected { issuer: &endpoints.issuer, client_id, nonce: proof.nonce, now_s };
         let mut claims = Claims::read(&tokens.id_token, &expected)?;
         let has_name = claims.text(name_claim).is_some();
-        if !has_name
-            || name_of(&claims, name_claim, domains).1 != NameProof::Verified
-            || claims.list(groups_claim).is_none()
-        {
+        let (_, name_proof) = name_of(&claims, name_claim, domains);
+        let has_verified_name = has_name && name_proof == NameProof::Verified;
+        if !has_verified_name || claims.list(groups_claim).is_none() {
             match self.user_info(endpoints, &tokens).await {
                 Ok(Some(user)) => claims.complete(user)?,
                 // Fail without a name, because a new account would keep a substitute name permanently.

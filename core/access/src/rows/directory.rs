@@ -107,16 +107,20 @@ impl Directory {
 
     /// A token by its id; `None` if the token or any of its parents has expired, was deleted or has a disabled owner.
     pub(crate) fn token(&self, id: &str, now_ms: u64) -> Option<Arc<ReadToken>> {
-        let is_valid = |token: &&Token| {
-            token.expires_ms.is_none_or(|end| now_ms < end)
-                && self.users.get(&token.owner).is_none_or(|owner| {
-                    // A user's robot has grants only in the user's namespace, so it is invalid if the user does not own
-                    // that.
-                    !owner.disabled && (!token.robot || gets_namespace(&token.owner))
-                })
-        };
-        let reaches_root = self.lineage(id).take_while(is_valid).any(|token| token.parent.is_none());
+        let mut valid_chain = self.lineage(id).take_while(|token| self.is_valid_by_itself(token, now_ms));
+        let reaches_root = valid_chain.any(|token| token.parent.is_none());
         if reaches_root { self.tokens.get(id).cloned() } else { None }
+    }
+
+    /// Whether a token is valid, regardless of its parents.
+    fn is_valid_by_itself(&self, token: &Token, now_ms: u64) -> bool {
+        if token.expires_ms.is_some_and(|end_ms| end_ms <= now_ms) {
+            return false;
+        }
+        let Some(owner) = self.users.get(&token.owner) else { return true };
+        // A user's robot has grants only in the user's namespace, so it is invalid if the user does not own that.
+        let lacks_namespace = token.robot && !gets_namespace(&token.owner);
+        !owner.disabled && !lacks_namespace
     }
 
     /// A token, its parent, its parent's parent and so on, as far as they exist.
@@ -179,10 +183,10 @@ fn rights(
 ) -> (Rights, Rights) {
     let mut rules: HashMap<&str, Vec<Rule>> = HashMap::new();
     for name in users.keys() {
-        rules
-            .entry(name)
-            .or_default()
-            .extend(gets_namespace(name).then(|| rule(namespace(name), Permission::Delete)));
+        let user_rules = rules.entry(name).or_default();
+        if gets_namespace(name) {
+            user_rules.push(rule(namespace(name), Permission::Delete));
+        }
     }
     for (name, organisation) in organisations {
         for (member, role) in &organisation.members {
@@ -191,18 +195,24 @@ fn rights(
         }
         for team in organisation.teams.values() {
             for member in team.members.iter().filter(|member| organisation.members.contains_key(*member)) {
-                let granted = team.grants.iter().map(|one| rule(one.repositories.clone(), one.permission));
+                let granted =
+                    team.grants.iter().map(|grant| rule(grant.repositories.clone(), grant.permission));
                 rules.entry(member).or_default().extend(granted);
             }
         }
     }
     let mut with_groups: HashMap<&str, Vec<Rule>> = HashMap::new();
-    for (name, organisation) in organisations.iter().filter(|(_, one)| !one.groups.is_empty()) {
+    for (name, organisation) in
+        organisations.iter().filter(|(_, organisation)| !organisation.groups.is_empty())
+    {
         for (member, user) in users {
             for team in organisation.teams_of(&user.groups, super::groups::Case::of(user)) {
-                let own = with_groups.entry(member).or_insert_with(|| rules[member.as_str()].clone());
-                own.push(rule(namespace(name), Permission::Pull));
-                own.extend(team.grants.iter().map(|one| rule(one.repositories.clone(), one.permission)));
+                let member_rules =
+                    with_groups.entry(member).or_insert_with(|| rules[member.as_str()].clone());
+                member_rules.push(rule(namespace(name), Permission::Pull));
+                member_rules.extend(
+                    team.grants.iter().map(|grant| rule(grant.repositories.clone(), grant.permission)),
+                );
             }
         }
     }

@@ -30,7 +30,7 @@ impl Case {
 
     pub(crate) fn finds(self, groups: &BTreeSet<String>, name: &str) -> bool {
         groups.contains(name)
-            || (self == Self::Ignored && groups.iter().any(|one| one.eq_ignore_ascii_case(name)))
+            || (self == Self::Ignored && groups.iter().any(|group| group.eq_ignore_ascii_case(name)))
     }
 }
 
@@ -48,7 +48,7 @@ impl GroupRules {
     /// Whether somebody with these groups may log in at the provider.
     pub(crate) fn admit(&self, groups: &BTreeSet<String>, case: Case) -> bool {
         self.allowed.is_empty()
-            || self.allowed.iter().chain(&self.administrators).any(|one| case.finds(groups, one))
+            || self.allowed.iter().chain(&self.administrators).any(|group| case.finds(groups, group))
     }
 }
 
@@ -59,8 +59,10 @@ impl Organisation {
         groups: &'a BTreeSet<String>,
         case: Case,
     ) -> impl Iterator<Item = &'a Team> {
-        let linked =
-            self.groups.iter().filter(move |(_, of_team)| of_team.iter().any(|one| case.finds(groups, one)));
+        let linked = self
+            .groups
+            .iter()
+            .filter(move |(_, of_team)| of_team.iter().any(|group| case.finds(groups, group)));
         linked.filter_map(|(team, _)| self.teams.get(team))
     }
 }

@@ -29,7 +29,10 @@ impl TokenKey {
 
     /// The claims of a token that was signed for this key. Does not check its validity period.
     pub(crate) fn verify(&self, token: &str) -> Option<Claims> {
-        let jwt = Jwt::split(token).filter(|jwt| token.len() <= TOKEN_BYTES_MAX && jwt.header == HEADER)?;
+        let jwt = Jwt::split(token)?;
+        if token.len() > TOKEN_BYTES_MAX || jwt.header != HEADER {
+            return None;
+        }
         UnparsedPublicKey::new(&ED25519, self.0).verify(jwt.signed.as_bytes(), &jwt.signature()?).ok()?;
         jwt::decode(jwt.claims)
     }

@@ -66,19 +66,21 @@ impl Key {
             let point = [vec![4], bytes(&self.x), bytes(&self.y)].concat();
             UnparsedPublicKey::new(algorithm, point).verify(signed.as_bytes(), signature).is_ok()
         };
-        let is_meant = (header.kid.is_none() || self.kid.is_none() || header.kid == self.kid)
-            && self.alg.as_ref().is_none_or(|alg| *alg == header.alg)
-            && self.purpose.as_deref().is_none_or(|purpose| purpose == "sig");
-        is_meant
-            && match (self.kty.as_str(), header.alg.as_str()) {
-                ("RSA", "RS256") => rsa(&RSA_PKCS1_2048_8192_SHA256),
-                ("RSA", "RS384") => rsa(&RSA_PKCS1_2048_8192_SHA384),
-                ("RSA", "RS512") => rsa(&RSA_PKCS1_2048_8192_SHA512),
-                ("RSA", "PS256") => rsa(&RSA_PSS_2048_8192_SHA256),
-                ("EC", "ES256") => curve(&ECDSA_P256_SHA256_FIXED),
-                ("EC", "ES384") => curve(&ECDSA_P384_SHA384_FIXED),
-                _ => false,
-            }
+        let fits_id = header.kid.is_none() || self.kid.is_none() || header.kid == self.kid;
+        let fits_algorithm = self.alg.as_ref().is_none_or(|alg| *alg == header.alg);
+        let is_for_signing = self.purpose.as_deref().is_none_or(|purpose| purpose == "sig");
+        if !fits_id || !fits_algorithm || !is_for_signing {
+            return false;
+        }
+        match (self.kty.as_str(), header.alg.as_str()) {
+            ("RSA", "RS256") => rsa(&RSA_PKCS1_2048_8192_SHA256),
+            ("RSA", "RS384") => rsa(&RSA_PKCS1_2048_8192_SHA384),
+            ("RSA", "RS512") => rsa(&RSA_PKCS1_2048_8192_SHA512),
+            ("RSA", "PS256") => rsa(&RSA_PSS_2048_8192_SHA256),
+            ("EC", "ES256") => curve(&ECDSA_P256_SHA256_FIXED),
+            ("EC", "ES384") => curve(&ECDSA_P384_SHA384_FIXED),
+            _ => false,
+        }
     }
 }
 
@@ -90,7 +92,7 @@ pub(super) struct KeyCache {
     /// The cached keys, with the time at which they were fetched.
     known: Mutex<Option<(Arc<[Key]>, Duration)>>,
     /// When the last request ended. Held during a request, so that concurrent logins share it.
-    asked: tokio::sync::Mutex<Option<Duration>>,
+    last_request: tokio::sync::Mutex<Option<Duration>>,
 }
 
 impl KeyCache {
@@ -107,7 +109,7 @@ impl KeyCache {
             http,
             reporter: runtime.reporter(),
             known: Mutex::default(),
-            asked: tokio::sync::Mutex::default(),
+            last_request: tokio::sync::Mutex::default(),
         })
     }
 
@@ -118,16 +120,16 @@ impl KeyCache {
             return Some(keys);
         }
         let clock = &self.runtime.clock;
-        let mut asked = self.asked.lock().await;
-        if asked.is_none_or(|at| at + PAUSE_MIN <= clock.monotonic()) {
+        let mut last_request = self.last_request.lock().await;
+        if last_request.is_none_or(|at| at + PAUSE_MIN <= clock.monotonic()) {
             // Record the time before the fetch too, because a client that disconnects cancels the fetch.
-            *asked = Some(clock.monotonic());
+            *last_request = Some(clock.monotonic());
             let fetched = self.fetch(settings).await.map_err(|cause| format!("{}: {cause}", settings.name));
             self.reporter.record(&NO_KEYS, &fetched);
             if let Ok(set) = fetched {
                 *self.known.lock() = Some((set.keys.into(), clock.monotonic()));
             }
-            *asked = Some(clock.monotonic());
+            *last_request = Some(clock.monotonic());
         }
         self.younger_than(USABLE_FOR)
     }
@@ -146,8 +148,10 @@ impl KeyCache {
             Some(bearer) => Some(bearer.current(&self.runtime).await),
             None => None,
         };
-        let get =
-            |url: &str| bearer.iter().fold(self.http.get(url), |request, token| request.bearer_auth(token));
+        let get = |url: &str| match &bearer {
+            Some(token) => self.http.get(url).bearer_auth(token),
+            None => self.http.get(url),
+        };
         let url = match &settings.keys {
             IssuerKeys::File(path) => {
                 let runtime = self.runtime.clone();
