@@ -30,11 +30,11 @@ pub struct Reader<'a>(pub &'a [u8]);
 impl<'a> Reader<'a> {
     /// The next element, whatever its tag.
     pub fn any(&mut self) -> Option<Element<'a>> {
-        let (&[tag, first], rest) = self.0.split_first_chunk()?;
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
+        let (&[tag, length_byte], rest) = self.0.split_first_chunk()?;
+        let (length, rest) = match length_byte {
+            0..=0x7f => (usize::from(length_byte), rest),
             0x81..=0x84 => {
-                let (digits, rest) = rest.split_at_checked(usize::from(first - 0x80))?;
+                let (digits, rest) = rest.split_at_checked(usize::from(length_byte - 0x80))?;
                 (digits.iter().fold(0, |length, &digit| length << 8 | usize::from(digit)), rest)
             }
             _ => return None,
@@ -75,7 +75,9 @@ impl<'a> Reader<'a> {
 pub fn encode(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let digits = length.to_be_bytes();
-    let digits = &digits[(length.leading_zeros() as usize / 8).min(digits.len() - 1)..];
+    // Drop leading zero bytes, but keep at least one digit.
+    let zero_bytes = (length.leading_zeros() as usize / 8).min(digits.len() - 1);
+    let digits = &digits[zero_bytes..];
     let mut encoded = vec![tag];
     if length >= 0x80 {
         encoded.push(0x80 | digits.len() as u8);

@@ -102,8 +102,8 @@ impl SigningKey {
 
     /// The public keys as one armoured block, since rkt reads only the first block.
     pub fn keyring(keys: &[Self]) -> Result<String, SignatureError> {
-        let (keys, mut text): (Vec<_>, _) =
-            (keys.iter().map(|key| key.0.to_public_key()).collect(), Vec::new());
+        let keys: Vec<_> = keys.iter().map(|key| key.0.to_public_key()).collect();
+        let mut text = Vec::new();
         pgp::armor::write(&keys, BlockType::PublicKey, &mut text, None, true)
             .map_err(unreadable("the key"))?;
         String::from_utf8(text).map_err(unreadable("the key"))
@@ -227,24 +227,29 @@ impl Verifier {
         self.hasher.update(&trailer);
         let hash = self.hasher.finalize();
         let bytes = self.signature.signature().ok_or(SignatureError::Kind)?;
-        let verifies = |key: &dyn Fn(HashAlgorithm, &[u8]) -> bool| key(self.config.hash_alg, &hash);
+        let algorithm = self.config.hash_alg;
         let age = self.signature.signature_expiration_time();
         if let (Some(created), Some(age)) = (self.signature.created(), age)
             && is_over(created, age, now)
         {
             return Err(SignatureError::Wrong);
         }
-        let is_good = keyring.0.iter().any(|key| {
-            let primary = &key.primary_key;
-            let may_sign = may_sign(key) && verifies(&|hash, data| primary.verify(hash, data, bytes).is_ok());
-            is_valid(key, now)
-                && (may_sign
-                    || key.public_subkeys.iter().any(|subkey| {
-                        current_binding(subkey, now).is_some_and(|own| own.key_flags().sign())
-                            && verifies(&|hash, data| subkey.key.verify(hash, data, bytes).is_ok())
-                    }))
-        });
-        if is_good { Ok(()) } else { Err(SignatureError::Wrong) }
+        for key in &keyring.0 {
+            let is_by_primary = may_sign(key) && key.primary_key.verify(algorithm, &hash, bytes).is_ok();
+            if !is_valid(key, now) {
+                continue;
+            }
+            if is_by_primary {
+                return Ok(());
+            }
+            for subkey in &key.public_subkeys {
+                let can_sign = current_binding(subkey, now).is_some_and(|binding| binding.key_flags().sign());
+                if can_sign && subkey.key.verify(algorithm, &hash, bytes).is_ok() {
+                    return Ok(());
+                }
+            }
+        }
+        Err(SignatureError::Wrong)
     }
 }
 
@@ -274,10 +279,14 @@ pub(crate) fn is_valid(key: &SignedPublicKey, now: u32) -> bool {
 
 /// The signature that says what a subkey is for, unless the subkey is revoked or expired.
 pub(crate) fn current_binding(subkey: &SignedPublicSubKey, now: u32) -> Option<&Signature> {
-    let revoked = subkey.signatures.iter().any(|own| own.typ() == Some(SignatureType::SubkeyRevocation));
-    let latest = subkey.signatures.iter().max_by_key(|signature| signature.created());
+    let is_revoked =
+        subkey.signatures.iter().any(|signature| signature.typ() == Some(SignatureType::SubkeyRevocation));
+    let latest = subkey.signatures.iter().max_by_key(|signature| signature.created())?;
     let created = subkey.key.created_at();
-    latest.filter(|own| !revoked && !own.key_expiration_time().is_some_and(|age| is_over(created, age, now)))
+    if is_revoked || latest.key_expiration_time().is_some_and(|age| is_over(created, age, now)) {
+        return None;
+    }
+    Some(latest)
 }
 
 #[cfg(test)]

@@ -280,12 +280,8 @@ impl Check<'_> {
         if critical.r#type != wanted_type {
             return Err(VerifyError::Unsupported(format!("its payload has the type `{}`", critical.r#type)));
         }
-        self.is_for_image(
-            critical
-                .image
-                .get("docker-manifest-digest")
-                .ok_or(VerifyError::Malformed("its payload names no digest"))?,
-        )
+        let digest = critical.image.get("docker-manifest-digest");
+        self.is_for_image(digest.ok_or(VerifyError::Malformed("its payload names no digest"))?)
     }
 }
 
@@ -322,7 +318,10 @@ fn parse_date(text: &str) -> Verified<i64> {
 /// Shortens text from a signature and replaces its control characters, because it ends up in terminals and logs.
 fn printable(text: String) -> String {
     const CHARACTERS_MAX: usize = 400;
-    text.chars().map(|one| if one.is_control() { '?' } else { one }).take(CHARACTERS_MAX).collect()
+    text.chars()
+        .map(|character| if character.is_control() { '?' } else { character })
+        .take(CHARACTERS_MAX)
+        .collect()
 }
 
 fn key_name(key: &PublicKey) -> String {

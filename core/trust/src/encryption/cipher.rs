@@ -60,11 +60,15 @@ impl LayerKey {
     pub fn apply(&self, offset: u64, bytes: &mut [u8]) {
         let mut block = offset / BLOCK_BYTES as u64;
         let skipped = (offset % BLOCK_BYTES as u64) as usize;
-        let (head, rest) = bytes.split_at_mut(((BLOCK_BYTES - skipped) % BLOCK_BYTES).min(bytes.len()));
+        // `head` is the part before the next block boundary; it is empty if `offset` is at one.
+        let bytes_to_boundary = (BLOCK_BYTES - skipped) % BLOCK_BYTES;
+        let (head, rest) = bytes.split_at_mut(bytes_to_boundary.min(bytes.len()));
         if !head.is_empty() {
             let mut stream = [0; BLOCK_BYTES];
             self.apply_at_block(block, &mut stream);
-            head.iter_mut().zip(&stream[skipped..]).for_each(|(byte, mask)| *byte ^= mask);
+            for (byte, mask) in head.iter_mut().zip(&stream[skipped..]) {
+                *byte ^= mask;
+            }
             block += 1;
         }
         self.apply_at_block(block, rest);

@@ -79,12 +79,13 @@ fn join<'a>(
     items: impl IntoIterator<Item = (&'a RawValue, Option<String>)>,
 ) -> Option<String> {
     let mut joined = text[..at].to_owned();
-    let first = at;
+    let items_start = at;
     for (old, new) in items {
         let old = position(text, old);
         if let Some(new) = new {
             let before = &text[at..old.start];
-            let follows_removed = joined.len() == first && at != first;
+            // If all earlier items were removed, the comma before this one must go too.
+            let follows_removed = joined.len() == items_start && at != items_start;
             joined.push_str(if follows_removed { before.split_once(',')?.1 } else { before });
             joined.push_str(&new);
         }

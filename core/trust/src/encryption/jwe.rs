@@ -56,7 +56,12 @@ impl Recipient {
             )));
         }
         let algorithm = jwk["alg"].as_str().unwrap_or(if is_rsa { "RSA-OAEP" } else { "ECDH-ES+A256KW" });
-        if Algorithm::named(algorithm).is_none_or(|named| matches!(named, Algorithm::Rsa(_)) != is_rsa) {
+        let fits_key = match Algorithm::named(algorithm) {
+            Some(Algorithm::Rsa(_)) => is_rsa,
+            Some(Algorithm::Ecdh(_)) => !is_rsa,
+            None => false,
+        };
+        if !fits_key {
             return Err(KeyError::Invalid(format!(
                 "names the algorithm {algorithm:?}; use RSA-OAEP or RSA-OAEP-256 with an RSA key, and \
                  ECDH-ES+A256KW, +A192KW or +A128KW with an EC key"
@@ -116,9 +121,16 @@ pub(super) fn seal(recipients: &[Recipient], content: &[u8]) -> Option<Vec<u8>> 
 /// The content of a packet, if one of `keys` is a recipient.
 pub(super) fn open(packet: &[u8], keys: &[PrivateKey]) -> Option<Vec<u8>> {
     let packet = parse(packet)?;
-    recipients(&packet)?.iter().find_map(|(header, wrapped)| {
-        keys.iter().find_map(|key| open_content(&packet, header, &unwrap(key, header, wrapped)?))
-    })
+    for (header, wrapped) in &recipients(&packet)? {
+        for key in keys {
+            if let Some(content_key) = unwrap(key, header, wrapped)
+                && let Some(content) = open_content(&packet, header, &content_key)
+            {
+                return Some(content);
+            }
+        }
+    }
+    None
 }
 
 /// The kinds of the recipients' keys. JWE does not name a key, unless it came from a JWK with an id.
@@ -175,7 +187,12 @@ fn unwrap(key: &PrivateKey, header: &Value, wrapped: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The wrapping key from ECDH and the Concat KDF (RFC 7518, section 4.6.2).
-fn agree(own: &agreement::PrivateKey, other: &PublicKey, header: &Value, length: usize) -> Option<Vec<u8>> {
+fn agree(
+    private_key: &agreement::PrivateKey,
+    peer_key: &PublicKey,
+    header: &Value,
+    length: usize,
+) -> Option<Vec<u8>> {
     let party = |name: &str| decode(&header[name]).unwrap_or_default();
     let mut info = Vec::new();
     for field in [header["alg"].as_str()?.as_bytes(), &party("apu"), &party("apv")] {
@@ -185,9 +202,11 @@ fn agree(own: &agreement::PrivateKey, other: &PublicKey, header: &Value, length:
     info.extend(u32::try_from(length * 8).ok()?.to_be_bytes());
     let kdf = get_sskdf_digest_algorithm(SskdfDigestAlgorithmId::Sha256)?;
     let mut key = vec![0; length];
-    let other = agreement::UnparsedPublicKey::new(own.algorithm(), other.raw());
-    agreement::agree(own, other, (), |secret| sskdf_digest(kdf, secret, &info, &mut key).map_err(drop))
-        .ok()?;
+    let peer_key = agreement::UnparsedPublicKey::new(private_key.algorithm(), peer_key.raw());
+    agreement::agree(private_key, peer_key, (), |secret| {
+        sskdf_digest(kdf, secret, &info, &mut key).map_err(drop)
+    })
+    .ok()?;
     Some(key)
 }
 

@@ -53,9 +53,9 @@ impl Recipients {
     /// Encrypts `key` for all recipients, and adds the key packets to a layer. This call blocks.
     pub fn wrap(&self, key: &LayerKey, layer: &mut EncryptedLayer) -> Result<(), EncryptionError> {
         let options = key.options();
-        let jwe = self.jwe.chunks(RECIPIENTS_MAX).map(|some| ("jwe", jwe::seal(some, &options)));
-        let pkcs7 = self.pkcs7.chunks(RECIPIENTS_MAX).map(|some| ("pkcs7", pkcs7::seal(some, &options)));
-        let pgp = self.pgp.chunks(RECIPIENTS_MAX).map(|some| ("pgp", openpgp::seal(some, &options)));
+        let jwe = self.jwe.chunks(RECIPIENTS_MAX).map(|batch| ("jwe", jwe::seal(batch, &options)));
+        let pkcs7 = self.pkcs7.chunks(RECIPIENTS_MAX).map(|batch| ("pkcs7", pkcs7::seal(batch, &options)));
+        let pgp = self.pgp.chunks(RECIPIENTS_MAX).map(|batch| ("pgp", openpgp::seal(batch, &options)));
         for (scheme, bytes) in jwe.chain(pkcs7).chain(pgp) {
             let unusable =
                 || EncryptionError::Invalid(format!("the key of a {scheme} recipient cannot encrypt"));

@@ -194,8 +194,11 @@ impl EncryptedLayer {
     /// The first recipients, for an error.
     pub(super) fn recipient_names(&self) -> String {
         let all = self.recipients();
-        let mut names: Vec<_> =
-            all.iter().take(NAMED_MAX).map(|one| format!("{} ({})", one.scheme, one.key)).collect();
+        let mut names: Vec<_> = all
+            .iter()
+            .take(NAMED_MAX)
+            .map(|recipient| format!("{} ({})", recipient.scheme, recipient.key))
+            .collect();
         if all.len() > NAMED_MAX {
             names.push(format!("{} more", all.len() - NAMED_MAX));
         }

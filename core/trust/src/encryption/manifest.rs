@@ -64,7 +64,8 @@ impl ManifestEditor {
             if self.config.as_ref().is_none_or(|config| config.media_type != media_type::DOCKER_CONFIG) {
                 return Some(text);
             }
-            set(&text, "config", &set(get(&text, "config")?, "mediaType", &string(media_type::OCI_CONFIG))?)
+            let config = set(get(&text, "config")?, "mediaType", &string(media_type::OCI_CONFIG))?;
+            set(&text, "config", &config)
         };
         *self = Self::parse(convert().ok_or_else(unwritable)?.as_bytes(), oci)?;
         Ok(())
@@ -105,7 +106,8 @@ fn replace(text: &str, old: &Descriptor, new: &Descriptor) -> Option<String> {
         text = set(&text, "mediaType", &string(&new.media_type))?;
     }
     if new.digest != old.digest {
-        text = set(&set(&text, "digest", &string(new.digest.as_str()))?, "size", &new.size.to_string())?;
+        text = set(&text, "digest", &string(new.digest.as_str()))?;
+        text = set(&text, "size", &new.size.to_string())?;
         // `data` holds the former content, and `urls` points to it.
         text = remove(&text, |name| name == "data" || name == "urls")?;
     }

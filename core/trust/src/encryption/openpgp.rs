@@ -45,11 +45,15 @@ fn read_keys<K: Deserializable>(file: &[u8], kind: &str, option: &str) -> Result
             if line.starts_with(ARMOUR) { format!("{line}\n\n") } else { format!("{line}\n") }
         })
         .collect();
-    let blocks: Vec<&[u8]> = lines.match_indices(ARMOUR).map(|(at, _)| &lines.as_bytes()[at..]).collect();
+    let mut blocks: Vec<&[u8]> = lines.match_indices(ARMOUR).map(|(at, _)| &lines.as_bytes()[at..]).collect();
+    if blocks.is_empty() {
+        // A file without armour is one binary block.
+        blocks.push(file);
+    }
     let read = |block: &[u8]| K::from_reader_many(block).ok()?.0.collect::<Result<Vec<K>, _>>().ok();
-    let keys: Option<Vec<Vec<K>>> =
-        if blocks.is_empty() { vec![file] } else { blocks }.into_iter().map(read).collect();
-    let keys: Vec<K> = keys.into_iter().flatten().flatten().collect();
+    // One damaged block leaves no keys at all.
+    let keys_by_block: Option<Vec<Vec<K>>> = blocks.into_iter().map(read).collect();
+    let keys: Vec<K> = keys_by_block.unwrap_or_default().into_iter().flatten().collect();
     if keys.is_empty() {
         let why = format!("holds no OpenPGP {kind} key, or a damaged one; `gpg {option} NAME` writes one");
         return Err(KeyError::Invalid(why));
@@ -67,7 +71,9 @@ impl Recipient {
     /// One recipient for each key of a file: its newest valid subkey for encryption, as gpg chooses.
     pub(super) fn parse_all(file: &[u8], now: u64) -> Result<Vec<Self>, KeyError> {
         let now = u32::try_from(now).unwrap_or(u32::MAX);
-        let encrypts = |own: &Signature| own.key_flags().encrypt_comms() || own.key_flags().encrypt_storage();
+        let encrypts = |signature: &Signature| {
+            signature.key_flags().encrypt_comms() || signature.key_flags().encrypt_storage()
+        };
         let choose = |key: &SignedPublicKey| {
             let invalid = |why: &str| {
                 KeyError::Invalid(format!("holds the key {}, which {why}", name(&key.legacy_key_id())))
@@ -117,14 +123,15 @@ impl SecretKey {
                 keys.extend(Self::new(subkey.clone(), subkey.secret_params()));
             }
         }
-        match (keys.is_empty(), is_locked, password) {
-            (false, ..) => Ok(keys),
-            (true, true, None) => Err(KeyError::PasswordNeeded),
-            (true, true, Some(_)) => Err(KeyError::WrongPassword),
-            (true, false, _) => Err(KeyError::Invalid(
-                "holds no OpenPGP key that can decrypt: RSA with 2048 to 8192 bits, or ECDH".into(),
-            )),
+        if !keys.is_empty() {
+            return Ok(keys);
         }
+        if is_locked {
+            return Err(if password.is_some() { KeyError::WrongPassword } else { KeyError::PasswordNeeded });
+        }
+        Err(KeyError::Invalid(
+            "holds no OpenPGP key that can decrypt: RSA with 2048 to 8192 bits, or ECDH".into(),
+        ))
     }
 
     fn new(key: impl DecryptionKey + Send + Sync + 'static, secret: &SecretParams) -> Option<Self> {
@@ -147,11 +154,16 @@ impl SecretKey {
     }
 
     fn session_key(&self, packet: &PublicKeyEncryptedSessionKey) -> Option<PlainSessionKey> {
-        packet.id().ok().filter(|id| id.is_wildcard() || **id == self.key.legacy_key_id())?;
+        let recipient = packet.id().ok()?;
+        if !recipient.is_wildcard() && *recipient != self.key.legacy_key_id() {
+            return None;
+        }
         match (&self.rsa, packet.values().ok()?) {
             (None, values) => self.key.decrypt(&Password::empty(), values, EskType::V3_4).ok()?.ok(),
             (Some(rsa), PkeskBytes::Rsa { mpi }) => {
+                // Restore the leading zeros that OpenPGP strips from numbers.
                 let wrapped = [&vec![0; rsa.key_size_bytes().checked_sub(mpi.len())?], mpi.as_ref()].concat();
+                // The algorithm, then 32 bytes of key and 2 bytes of checksum.
                 let substitute = [&[u8::from(SymmetricKeyAlgorithm::AES256)][..], &random::<34>()].concat();
                 let decrypted = decrypt_pkcs1(rsa, &wrapped, is_session_key, &substitute)?;
                 let [algorithm, key @ .., _, _] = &decrypted[..] else { return None };

@@ -52,14 +52,19 @@ pub(super) fn seal(recipients: &[Certificate], content: &[u8]) -> Option<Vec<u8>
 /// The content of a packet, if one of `keys` is a recipient. Each key is tried, so no certificate is needed.
 pub(super) fn open(packet: &[u8], keys: &[PrivateKey]) -> Option<Vec<u8>> {
     let envelope = Envelope::parse(packet)?;
-    keys.iter().filter_map(|key| PrivateDecryptingKey::from_pkcs8(key.pkcs8_der()).ok()).find_map(|key| {
-        envelope.recipients.iter().find_map(|recipient| {
+    for key in keys {
+        let Ok(rsa_key) = PrivateDecryptingKey::from_pkcs8(key.pkcs8_der()) else { continue };
+        for recipient in &envelope.recipients {
             let substitute = &random::<32>()[..envelope.key_bytes];
-            let key =
-                decrypt_pkcs1(&key, recipient.wrapped, |key| key.len() == substitute.len(), substitute)?;
-            aes::open_gcm(&key, envelope.nonce, &[], envelope.sealed)
-        })
-    })
+            let has_key_length = |bytes: &[u8]| bytes.len() == substitute.len();
+            if let Some(content_key) = decrypt_pkcs1(&rsa_key, recipient.wrapped, has_key_length, substitute)
+                && let Some(content) = aes::open_gcm(&content_key, envelope.nonce, &[], envelope.sealed)
+            {
+                return Some(content);
+            }
+        }
+    }
+    None
 }
 
 /// Decrypts a key with the padding of PKCS#1 v1.5. A wrong padding gives `substitute`, a random key, so that decryption

@@ -38,7 +38,8 @@ pub(super) fn decrypt(block: &PemBlock, password: &[u8]) -> Result<Vec<u8>, KeyE
     // CBC has no checksum: a wrong password shows as bytes that are not one DER element and its padding.
     let mut reader = Reader(&decrypted);
     let key = reader.element(SEQUENCE).ok_or(KeyError::WrongPassword)?;
-    let is_padding = reader.0.len() <= 16 && reader.0.iter().all(|&byte| usize::from(byte) == reader.0.len());
+    let Reader(rest) = reader;
+    let is_padding = rest.len() <= 16 && rest.iter().all(|&byte| usize::from(byte) == rest.len());
     if is_padding { Ok(key.encoded.to_vec()) } else { Err(KeyError::WrongPassword) }
 }
 
@@ -87,6 +88,7 @@ fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
                 NonZeroU32::new(inputs.integer().filter(|&count| count <= MAX_PBKDF2_ITERATIONS)?)?;
             let _key_length = inputs.integer();
             let hmac = inputs.enter(SEQUENCE).and_then(|mut function| function.take(OID));
+            // The identifiers of the HMACs differ only in their last byte. Without one, SHA-1 is the default.
             let hmac = match hmac.map(|oid| oid.strip_prefix(b"\x2a\x86\x48\x86\xf7\x0d\x02")) {
                 None | Some(Some([7])) => pbkdf2::PBKDF2_HMAC_SHA1,
                 Some(Some([9])) => pbkdf2::PBKDF2_HMAC_SHA256,
@@ -132,7 +134,9 @@ fn cbc(key: &[u8], iv: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
         for block in plain.as_chunks_mut::<8>().0 {
             let encrypted = *block;
             cipher.decrypt_block(block.into());
-            block.iter_mut().zip(previous).for_each(|(byte, mask)| *byte ^= mask);
+            for (byte, mask) in block.iter_mut().zip(previous) {
+                *byte ^= mask;
+            }
             previous = encrypted;
         }
         return Some(plain);

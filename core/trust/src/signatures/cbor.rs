@@ -21,10 +21,10 @@ impl<'a> Item<'a> {
     }
 
     fn read(input: &mut &'a [u8], depth: usize) -> Option<Self> {
-        let first = *input.split_off_first()?;
+        let head = *input.split_off_first()?;
         let depth = depth.checked_sub(1)?;
         // The low five bits hold the argument or select its size. The high three bits are the major type.
-        let argument = match first & 31 {
+        let argument = match head & 31 {
             small @ 0..24 => u64::from(small),
             size @ 24..28 => {
                 let digits = input.split_off(..1usize << (size - 24))?;
@@ -33,7 +33,7 @@ impl<'a> Item<'a> {
             _ => return None,
         };
         let mut item = || Self::read(input, depth);
-        Some(match first >> 5 {
+        Some(match head >> 5 {
             0 => Self::Integer(argument.try_into().ok()?),
             1 => Self::Integer(-1 - i64::try_from(argument).ok()?),
             4 => Self::Array((0..argument).map(|_| item()).collect::<Option<_>>()?),

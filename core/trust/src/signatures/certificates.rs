@@ -36,12 +36,12 @@ pub(super) fn check_dates(certificate: &Certificate, time: i64) -> Verified {
     } else {
         format!("the certificate `{subject}`")
     };
-    let first = validity.not_before.timestamp();
-    let last = validity.not_after.timestamp();
-    if time > last {
-        Err(VerifyError::Expired { what: name, at: last })
-    } else if time < first {
-        Err(VerifyError::NotYetValid { what: name, at: first })
+    let not_before = validity.not_before.timestamp();
+    let not_after = validity.not_after.timestamp();
+    if time > not_after {
+        Err(VerifyError::Expired { what: name, at: not_after })
+    } else if time < not_before {
+        Err(VerifyError::NotYetValid { what: name, at: not_before })
     } else {
         Ok(())
     }
@@ -56,7 +56,8 @@ pub(super) fn check_chain<'a>(
     time: i64,
 ) -> Verified {
     let der = CertificateDer::from(leaf.der());
-    let intermediates: Vec<_> = intermediates.iter().map(|one| CertificateDer::from(one.der())).collect();
+    let intermediates: Vec<_> =
+        intermediates.iter().map(|certificate| CertificateDer::from(certificate.der())).collect();
     let at = UnixTime::since_unix_epoch(Duration::from_secs(time.try_into().unwrap_or_default()));
     check_dates(leaf, time)?;
     let mut problem = VerifyError::Untrusted("no trusted authority issued its certificate");
@@ -119,7 +120,8 @@ pub(super) fn check_code_signing(leaf: &Certificate) -> Verified {
             || usage.time_stamping
             || usage.ocsp_signing
     });
-    if parsed.is_ca() || is_for_others || !parsed.key_usage().ok().flatten().is_some_and(signs) {
+    let is_for_signing = parsed.key_usage().ok().flatten().is_some_and(signs);
+    if parsed.is_ca() || is_for_others || !is_for_signing {
         return Err(VerifyError::NotForSigning(leaf.subject().to_owned()));
     }
     Ok(())
@@ -133,6 +135,7 @@ pub(super) fn parse_subject(subject: &str) -> Result<Vec<(String, String)>, Trus
         let value = value.trim().replace('\0', ",");
         (ATTRIBUTES.iter().any(|(known, _)| *known == name) && !value.is_empty()).then_some((name, value))
     };
+    // NUL stands in for an escaped comma while the text is split.
     let attributes: Option<Vec<_>> = subject.replace("\\,", "\0").split(',').map(attribute).collect();
     attributes.ok_or_else(|| TrustError::Subject(subject.to_owned()))
 }

@@ -29,9 +29,9 @@ const BUNDLE_VERSIONS: [&str; 4] = [
 
 pub(super) fn check_payload(check: &mut Check<'_>, layer: &Layer, payload: &[u8]) -> Verified {
     let annotation = |name| layer.annotation(name).filter(|text| !text.is_empty());
-    let signature = base64(
-        annotation(SIGNATURE).ok_or(VerifyError::Malformed("its layer has no signature annotation"))?,
-    )?;
+    let encoded =
+        annotation(SIGNATURE).ok_or(VerifyError::Malformed("its layer has no signature annotation"))?;
+    let signature = base64(encoded)?;
     let mut chain = Vec::new();
     for pem in
         ["dev.sigstore.cosign/certificate", "dev.sigstore.cosign/chain"].into_iter().filter_map(annotation)
@@ -80,7 +80,9 @@ pub(super) fn check_bundle(check: &mut Check<'_>, bundle: &[u8]) -> Verified {
     let chain = read_chain(material.certificate.into_iter().chain(listed).map(|raw| raw.raw_bytes.0))?;
     let signed = Signed { message, signature, chain };
     let proofs = || {
-        if signed.chain.iter().any(|one| parsed(one).subject().as_raw() == one.issuer_der()) {
+        let is_root =
+            |certificate: &Certificate| parsed(certificate).subject().as_raw() == certificate.issuer_der();
+        if signed.chain.iter().any(is_root) {
             return Err(VerifyError::Malformed("the bundle must not contain a root certificate"));
         }
         let entries = material.tlog_entries.iter().take(PROOFS_MAX);
@@ -135,6 +137,7 @@ fn check_signer(
         return check_dates(&pinned.value, check.now);
     }
     let Some((leaf, intermediates)) = signed.chain.split_first() else {
+        // Without a certificate nothing else can be trusted. The key that the signature names selects the error.
         let claimed = trust.keys.iter().find(|key| Some(key_name(&key.value)) == check.signer);
         return Err(match (claimed.map(|key| key.value.kind()), &check.signer) {
             (Some(KeyKind::Ed25519), _) => {
@@ -145,6 +148,8 @@ fn check_signer(
             (None, None) => VerifyError::Untrusted("no trusted key made it, or it was changed after signing"),
         });
     };
+
+    // The signature carries a certificate: from a trusted authority, or a keyless one with an identity.
     let identity = Identity::of(leaf);
     check.signer = Some(identity.as_ref().map_or_else(|| leaf.subject().to_owned(), Identity::to_string));
     if !is_by(leaf.public_key()) {

@@ -63,6 +63,13 @@ fn names(signature: &Signature, key: &(impl KeyDetails + ?Sized)) -> bool {
         || signature.issuer_fingerprint().contains(&&key.fingerprint())
 }
 
+/// The result for the primary key or subkey that a signature names.
+struct KeyCheck {
+    /// Whether the signature verifies with that key.
+    is_intact: bool,
+    can_sign: bool,
+}
+
 pub(super) fn check(check: &mut Check<'_>, content: &[u8]) -> Verified {
     let unreadable = |_| VerifyError::Malformed("it is not an OpenPGP signed message");
     let mut message = Message::from_bytes(content).and_then(Message::decompress).map_err(unreadable)?;
@@ -77,17 +84,20 @@ pub(super) fn check(check: &mut Check<'_>, content: &[u8]) -> Verified {
         signature.issuer_key_id().first().map(|id| format!("GPG key {}", id.to_string().to_uppercase()));
 
     let now = u32::try_from(check.now).unwrap_or(u32::MAX);
-    // For the key that the signature names: whether the signature verifies, and whether that key may sign.
-    let made_it = |key: &'_ Key| -> Option<(bool, bool)> {
+    let check_if_named = |key: &'_ Key| -> Option<KeyCheck> {
         let verifies = |key: &dyn VerifyingKey| message.verify(key).is_ok();
         if names(signature, &key.primary_key) {
-            return Some((verifies(&key.primary_key), may_sign(key)));
+            return Some(KeyCheck { is_intact: verifies(&key.primary_key), can_sign: may_sign(key) });
         }
         let subkey = key.public_subkeys.iter().find(|subkey| names(signature, &subkey.key))?;
-        Some((verifies(&subkey.key), current_binding(subkey, now).is_some_and(|own| own.key_flags().sign())))
+        Some(KeyCheck {
+            is_intact: verifies(&subkey.key),
+            can_sign: current_binding(subkey, now).is_some_and(|binding| binding.key_flags().sign()),
+        })
     };
-    let found = check.trust.gpg_keys.iter().find_map(|key| Some((key, made_it(key)?)));
-    let (key, (is_intact, can_sign)) = found.ok_or(VerifyError::Untrusted("the key is not trusted"))?;
+    let found = check.trust.gpg_keys.iter().find_map(|key| Some((key, check_if_named(key)?)));
+    let (key, KeyCheck { is_intact, can_sign }) =
+        found.ok_or(VerifyError::Untrusted("the key is not trusted"))?;
     let user =
         key.details.users.first().map(|user| String::from_utf8_lossy(user.id.id())).unwrap_or_default();
     check.signer =
@@ -104,10 +114,9 @@ pub(super) fn check(check: &mut Check<'_>, content: &[u8]) -> Verified {
     if !can_sign || !is_valid(key, now) {
         return Err(VerifyError::Untrusted("the key has expired, was revoked, or is not for signing"));
     }
-    if signature
-        .created()
-        .zip(signature.signature_expiration_time())
-        .is_some_and(|(made, age)| is_over(made, age, now))
+    if let Some(created) = signature.created()
+        && let Some(age) = signature.signature_expiration_time()
+        && is_over(created, age, now)
     {
         return Err(VerifyError::Untrusted("it has expired"));
     }

@@ -41,19 +41,19 @@ impl Identity {
         Ok(Self { issuer: issuer.to_owned(), subject: subject.to_owned() })
     }
 
-    /// The identity in a certificate of Fulcio.
+    /// The identity in a certificate of Fulcio, Sigstore's certificate authority.
     pub(super) fn of(certificate: &Certificate) -> Option<Self> {
         let parsed = parsed(certificate);
-        let extension =
-            |oid: &[u8]| Some(parsed.iter_extensions().find(|one| one.oid.as_bytes() == oid)?.value);
+        let extension = |oid: &[u8]| {
+            Some(parsed.iter_extensions().find(|extension| extension.oid.as_bytes() == oid)?.value)
+        };
         let current = extension(ISSUER).and_then(|value| Some(Reader(value).any()?.content));
         let issuer = str::from_utf8(current.or_else(|| extension(ISSUER_FORMER))?).ok()?;
-        let subject = parsed.subject_alternative_name().ok()??.value.general_names.iter().find_map(
-            |name| match name {
-                GeneralName::RFC822Name(text) | GeneralName::URI(text) => Some((*text).to_owned()),
-                _ => None,
-            },
-        )?;
+        let Ok(Some(alternative_names)) = parsed.subject_alternative_name() else { return None };
+        let subject = alternative_names.value.general_names.iter().find_map(|name| match name {
+            GeneralName::RFC822Name(text) | GeneralName::URI(text) => Some((*text).to_owned()),
+            _ => None,
+        })?;
         Some(Self { issuer: issuer.to_owned(), subject })
     }
 
@@ -115,10 +115,10 @@ impl TrustedRoot {
         let read = || {
             let file: RootFile = json(crate::text::decode(file).as_bytes(), "it")?;
             let chains = |authorities: Vec<Authority>| -> Verified<Vec<_>> {
-                let chain = |one: Authority| {
+                let chain = |authority: Authority| {
                     let chain =
-                        read_chain(one.cert_chain.certificates.into_iter().map(|raw| raw.raw_bytes.0))?;
-                    Ok((chain, one.valid_for.map_or(Ok(i64::MIN..=i64::MAX), |valid| valid.period())?))
+                        read_chain(authority.cert_chain.certificates.into_iter().map(|raw| raw.raw_bytes.0))?;
+                    Ok((chain, authority.valid_for.map_or(Ok(i64::MIN..=i64::MAX), |valid| valid.period())?))
                 };
                 authorities.into_iter().map(chain).collect()
             };
@@ -129,7 +129,8 @@ impl TrustedRoot {
                 logs: logs(file.tlogs)?,
                 certificate_logs: logs(file.ctlogs)?,
             };
-            if root.authorities.is_empty() || (root.logs.is_empty() && root.timestampers.is_empty()) {
+            let can_prove_time = !root.logs.is_empty() || !root.timestampers.is_empty();
+            if root.authorities.is_empty() || !can_prove_time {
                 return Err(VerifyError::Malformed(
                     "it needs a certificate authority, and a transparency log or a timestamp authority",
                 ));
@@ -163,8 +164,10 @@ impl TrustedRoot {
         if logs.is_empty() && !proofs.entries.is_empty() && !self.logs.is_empty() {
             return Err(VerifyError::Untrusted("its log entry is not from a trusted transparency log"));
         }
-        let &first = times.first().ok_or(problem)?;
-        if logs.iter().any(|(log, time)| !log.period.contains(&time.unwrap_or(first))) {
+
+        // A log entry that proves no time itself counts at the first proven time.
+        let &first_time = times.first().ok_or(problem)?;
+        if logs.iter().any(|(log, time)| !log.period.contains(&time.unwrap_or(first_time))) {
             return Err(VerifyError::Untrusted("its transparency log was not trusted at that time"));
         }
         times.iter().try_for_each(|time| self.check_issued(leaf, *time))?;

@@ -31,7 +31,7 @@ impl Message<'_> {
         match self {
             Self::Payload(bytes) => is_digest_of(digest, bytes),
             Self::Envelope { encoded, .. } => is_digest_of(digest, encoded),
-            Self::Manifest(own) => own.bytes().eq(digest.iter().copied()),
+            Self::Manifest(manifest) => manifest.bytes().eq(digest.iter().copied()),
         }
     }
 

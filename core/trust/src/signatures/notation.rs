@@ -17,6 +17,12 @@ pub(super) const X509_SCHEME: &str = "notary.x509";
 const EXPIRY: &str = "io.cncf.notary.expiry";
 const TIMESTAMP: &str = "io.cncf.notary.timestampSignature";
 
+/// The labels of COSE headers.
+const COSE_ALGORITHM: i64 = 1;
+const COSE_CRITICAL: i64 = 2;
+const COSE_CONTENT_TYPE: i64 = 3;
+const COSE_CHAIN: i64 = 33;
+
 /// The fields that JWS and COSE envelopes have in common.
 struct Envelope {
     message: Vec<u8>,
@@ -85,11 +91,8 @@ pub(super) fn check(check: &mut Check<'_>, is_cose: bool, content: &[u8]) -> Ver
         return Err(VerifyError::Expired { what: "it".to_owned(), at: expiry });
     }
     let payload: Value = json(&envelope.payload, "its payload")?;
-    check.is_for_image(
-        payload["targetArtifact"]["digest"]
-            .as_str()
-            .ok_or(VerifyError::Malformed("its payload names no digest"))?,
-    )?;
+    let digest = payload["targetArtifact"]["digest"].as_str();
+    check.is_for_image(digest.ok_or(VerifyError::Malformed("its payload names no digest"))?)?;
 
     let trust = check.trust;
     // A trusted key needs no certificate.
@@ -102,7 +105,8 @@ pub(super) fn check(check: &mut Check<'_>, is_cose: bool, content: &[u8]) -> Ver
     let authorities: Vec<_> = trust.timestamp_authorities.iter().collect();
     let stamped =
         envelope.timestamp.map(|token| timestamp::verify(&token, &envelope.signature, &authorities, &[]));
-    trust.check_issued(leaf, intermediates, stamped.and_then(Result::ok).unwrap_or(check.now))
+    let signed_at = stamped.and_then(Result::ok).unwrap_or(check.now);
+    trust.check_issued(leaf, intermediates, signed_at)
 }
 
 fn read_jws(content: &[u8]) -> Verified<Envelope> {
@@ -148,7 +152,7 @@ fn read_jws(content: &[u8]) -> Verified<Envelope> {
     })
 }
 
-/// `COSE_Sign1` of RFC 9052. The numbers are those of its header registry.
+/// `COSE_Sign1` of RFC 9052. The numbers are those of its algorithm registry.
 fn read_cose(content: &[u8]) -> Option<Envelope> {
     let whole = Item::parse(content)?;
     let [Item::Bytes(header), unprotected, Item::Bytes(payload), Item::Bytes(signature)] = whole.items()
@@ -156,7 +160,7 @@ fn read_cose(content: &[u8]) -> Option<Envelope> {
         return None;
     };
     let protected = Item::parse(header)?;
-    let algorithm = match protected.get(&Item::Integer(1))? {
+    let algorithm = match protected.get(&Item::Integer(COSE_ALGORITHM))? {
         Item::Integer(-7) => "ES256",
         Item::Integer(-35) => "ES384",
         Item::Integer(-36) => "ES512",
@@ -165,8 +169,8 @@ fn read_cose(content: &[u8]) -> Option<Envelope> {
         Item::Integer(-39) => "PS512",
         _ => "unknown",
     };
-    let critical = protected.get(&Item::Integer(2))?.items().iter();
-    let chain = unprotected.get(&Item::Integer(33))?.items().iter();
+    let critical = protected.get(&Item::Integer(COSE_CRITICAL))?.items().iter();
+    let chain = unprotected.get(&Item::Integer(COSE_CHAIN))?.items().iter();
     Some(Envelope {
         message: [
             b"\x84\x6aSignature1".to_vec(),
@@ -178,7 +182,7 @@ fn read_cose(content: &[u8]) -> Option<Envelope> {
         signature: signature.to_vec(),
         payload: payload.to_vec(),
         algorithm: algorithm.to_owned(),
-        content_type: protected.get(&Item::Integer(3))?.text()?.to_owned(),
+        content_type: protected.get(&Item::Integer(COSE_CONTENT_TYPE))?.text()?.to_owned(),
         scheme: protected.get(&Item::Text(SIGNING_SCHEME))?.text()?.to_owned(),
         critical: critical.map(|name| name.text().unwrap_or("a number").to_owned()).collect(),
         expiry: match protected.get(&Item::Text(EXPIRY)) {

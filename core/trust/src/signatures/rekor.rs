@@ -61,7 +61,8 @@ impl LogEntry {
             Some(InclusionProof { position: proof.log_index.0, hashes: proof.hashes, checkpoint })
         });
         let promise = entry.inclusion_promise.map(|promise| promise.signed_entry_timestamp.0);
-        if proof.is_none() && (needs_proof || promise.is_none()) {
+        let promise_suffices = !needs_proof && promise.is_some();
+        if proof.is_none() && !promise_suffices {
             return Err(VerifyError::Malformed("its log entry has no inclusion proof with a checkpoint"));
         }
         let body = entry.canonicalized_body.0;
@@ -83,7 +84,10 @@ impl LogEntry {
         if records(&json(&self.body, "its log entry")?, leaf, signed) != Some(true) {
             return Err(VerifyError::Untrusted("its log entry is for another signature"));
         }
-        Ok(self.promise.as_ref().and_then(|_| self.time.try_into().ok()))
+        if self.promise.is_none() {
+            return Ok(None);
+        }
+        Ok(self.time.try_into().ok())
     }
 
     fn is_promised(&self, log: &Log, promise: &[u8]) -> bool {
@@ -102,7 +106,10 @@ impl LogEntry {
 impl InclusionProof {
     /// The root of a tree of `size` entries that has `body`; `None` if the path does not fit such a tree.
     fn root(&self, body: &[u8], size: u64) -> Option<Vec<u8>> {
-        let mut last = size.checked_sub(1).filter(|last| self.position <= *last)?;
+        if self.position >= size {
+            return None;
+        }
+        let mut last = size - 1;
         let mut position = self.position;
         let mut hash = Hash::Sha256.of(&[&[0], body].concat());
         for Base64(sibling) in &self.hashes {
@@ -127,7 +134,9 @@ fn read_checkpoint(note: &str, log: &Log) -> Verified<(u64, Vec<u8>)> {
         let (text, signatures) = note.split_at(note.rfind("\n\n")? + 1);
         let mut lines = text.lines();
         let _origin = lines.next().filter(|origin| !origin.is_empty())?;
-        Some((text, signatures, (lines.next()?.parse().ok()?, base64(lines.next()?).ok()?)))
+        let size: u64 = lines.next()?.parse().ok()?;
+        let root = base64(lines.next()?).ok()?;
+        Some((text, signatures, (size, root)))
     };
     let (text, signatures, tree) =
         read().ok_or(VerifyError::Malformed("the checkpoint of its log entry cannot be read"))?;

@@ -20,7 +20,7 @@ pub(super) fn is_logged<'a>(
     authorities: impl Iterator<Item = &'a Certificate>,
     logs: &[Log],
 ) -> bool {
-    let (certificate, Some(unlogged)) = (parsed(leaf), without_timestamps(leaf)) else { return false };
+    let (certificate, Some(precertificate)) = (parsed(leaf), without_timestamps(leaf)) else { return false };
     let timestamps = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::SCT(timestamps) => Some(timestamps),
         _ => None,
@@ -29,7 +29,7 @@ pub(super) fn is_logged<'a>(
         let is_its_log = |log: &&Log| {
             log.id == sct.id.key_id && log.period.contains(&(sct.timestamp / 1000).cast_signed())
         };
-        let signed = signed_bytes(sct, issuer, &unlogged);
+        let signed = signed_bytes(sct, issuer, &precertificate);
         sct.version == CtVersion::V1
             && logs
                 .iter()
@@ -42,7 +42,11 @@ pub(super) fn is_logged<'a>(
 }
 
 /// What a log signs for a precertificate.
-fn signed_bytes(sct: &SignedCertificateTimestamp<'_>, issuer: &Certificate, unlogged: &[u8]) -> Vec<u8> {
+fn signed_bytes(
+    sct: &SignedCertificateTimestamp<'_>,
+    issuer: &Certificate,
+    precertificate: &[u8],
+) -> Vec<u8> {
     const VERSION_AND_TYPE: &[u8] = &[0, 0];
     const PRECERTIFICATE: &[u8] = &[0, 1];
     [
@@ -50,8 +54,8 @@ fn signed_bytes(sct: &SignedCertificateTimestamp<'_>, issuer: &Certificate, unlo
         &sct.timestamp.to_be_bytes(),
         PRECERTIFICATE,
         &Hash::Sha256.of(issuer.public_key().spki_der()),
-        &(unlogged.len() as u32).to_be_bytes()[1..],
-        unlogged,
+        &(precertificate.len() as u32).to_be_bytes()[1..],
+        precertificate,
         &(sct.extensions.0.len() as u16).to_be_bytes(),
         sct.extensions.0,
     ]

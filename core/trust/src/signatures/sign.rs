@@ -15,6 +15,11 @@ use super::{
 use crate::der::{BIT_STRING, INTEGER, OCTET_STRING, OID, SEQUENCE, SET, encode};
 use crate::keys::{Certificate, KeyKind, PrivateKey};
 
+/// Tags of DER.
+const UTF8_STRING: u8 = 0x0c;
+const UTC_TIME: u8 = 0x17;
+const GENERALIZED_TIME: u8 = 0x18;
+
 /// An OCI manifest with one signature, and its blobs.
 #[derive(Clone, Debug)]
 pub struct Artifact {
@@ -67,11 +72,13 @@ impl Signer {
         if others.is_empty() {
             return Ok(Self { chain: Vec::from_iter(self_signed(&key)), key });
         }
-        let leaf = others.iter().position(|one| one.public_key() == key.public_key());
+        let leaf = others.iter().position(|certificate| certificate.public_key() == key.public_key());
         let mut chain = vec![others.remove(leaf.ok_or(SignError::OtherKey)?)];
         loop {
             let issuer = chain[chain.len() - 1].issuer_der();
-            let Some(next) = others.iter().position(|one| parsed(one).subject().as_raw() == issuer) else {
+            let Some(next) =
+                others.iter().position(|certificate| parsed(certificate).subject().as_raw() == issuer)
+            else {
                 break;
             };
             chain.push(others.remove(next));
@@ -180,7 +187,7 @@ impl Signer {
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
         let signature =
             self.signature(Scheme::Jose, Hash::matching(kind), format!("{protected}.{payload}").as_bytes())?;
-        let chain: Vec<_> = self.chain.iter().map(|one| STANDARD.encode(one.der())).collect();
+        let chain: Vec<_> = self.chain.iter().map(|certificate| STANDARD.encode(certificate.der())).collect();
         let envelope = json!({
             "payload": payload,
             "protected": protected,
@@ -188,7 +195,7 @@ impl Signer {
             "signature": URL_SAFE_NO_PAD.encode(signature),
         });
         let thumbprints: Vec<_> =
-            self.chain.iter().map(|one| hex::encode(&Hash::Sha256.of(one.der()))).collect();
+            self.chain.iter().map(|certificate| hex::encode(&Hash::Sha256.of(certificate.der()))).collect();
         let annotations = json!({
             "io.cncf.notary.x509chain.thumbprint#S256": json!(thumbprints).to_string(),
             "org.opencontainers.image.created": date(now),
@@ -211,11 +218,11 @@ fn self_signed(key: &PrivateKey) -> Option<Certificate> {
         KeyKind::P521 | KeyKind::Ed25519 => return None,
     };
     let common_name = format!("key sha256:{}", &key.public_key().fingerprint()[..16]);
-    let name = sequence(&[&encode(
-        SET,
-        &[&sequence(&[&oid(b"\x55\x04\x03"), &encode(0x0c, &[common_name.as_bytes()])])],
-    )]);
-    let validity = sequence(&[&encode(0x17, &[b"000101000000Z"]), &encode(0x18, &[b"29991231235959Z"])]);
+    let attribute = sequence(&[&oid(b"\x55\x04\x03"), &encode(UTF8_STRING, &[common_name.as_bytes()])]);
+    let name = sequence(&[&encode(SET, &[&attribute])]);
+    let not_before = encode(UTC_TIME, &[b"000101000000Z"]);
+    let not_after = encode(GENERALIZED_TIME, &[b"29991231235959Z"]);
+    let validity = sequence(&[&not_before, &not_after]);
     let critical = [1, 1, 0xff];
     let digital_signature = encode(BIT_STRING, &[&[7, 0x80]]);
     let key_usage =
@@ -241,12 +248,12 @@ pub fn merge_cosign_manifests(current: &[u8], new: &[u8]) -> Option<Bytes> {
     let key =
         |layer: &Value| (layer["digest"].to_string(), layer["annotations"][cosign::SIGNATURE].to_string());
     let keys = |layers: &[Value]| layers.iter().map(key).collect::<std::collections::HashSet<_>>();
-    let had = keys(old);
-    let has = keys(layers);
+    let old_keys = keys(old);
+    let new_keys = keys(layers);
     let is_cosign = old.iter().chain(layers.iter()).all(|layer| layer["mediaType"] == COSIGN_PAYLOAD);
-    if !is_cosign || has.is_subset(&had) || had.is_subset(&has) {
+    if !is_cosign || new_keys.is_subset(&old_keys) || old_keys.is_subset(&new_keys) {
         return None;
     }
-    layers.splice(..0, old.iter().filter(|layer| !has.contains(&key(layer))).cloned());
+    layers.splice(..0, old.iter().filter(|layer| !new_keys.contains(&key(layer))).cloned());
     Some(merged.to_string().into())
 }

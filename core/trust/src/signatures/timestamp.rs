@@ -12,13 +12,29 @@ const TST_INFO: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x10\x01\x04";
 const MESSAGE_DIGEST: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x04";
 const GENERALIZED_TIME: u8 = 0x18;
 
+/// The context-specific tags `[0]` and `[1]` of ASN.1.
+const TAG_0: u8 = 0xa0;
+const TAG_1: u8 = 0xa1;
+
+/// A digest in a token, with its algorithm.
+struct StatedDigest<'a> {
+    hash: Hash,
+    value: &'a [u8],
+}
+
+impl StatedDigest<'_> {
+    fn is_of(&self, bytes: &[u8]) -> bool {
+        self.hash.of(bytes) == self.value
+    }
+}
+
 /// The parts of a token that are checked.
 struct Token<'a> {
     /// The signed `TSTInfo`, and its digest according to the signed attributes.
     info: &'a [u8],
-    info_digest: (Hash, &'a [u8]),
+    info_digest: StatedDigest<'a>,
     /// The digest of what was stamped.
-    imprint: (Hash, &'a [u8]),
+    imprint: StatedDigest<'a>,
     time: i64,
     certificates: Vec<&'a [u8]>,
     attributes: &'a [u8],
@@ -34,7 +50,7 @@ pub(super) fn verify(
     known: &[Certificate],
 ) -> Verified<i64> {
     let token = read(token).ok_or(VerifyError::Malformed("its timestamp cannot be read"))?;
-    if token.imprint.0.of(stamped) != token.imprint.1 {
+    if !token.imprint.is_of(stamped) {
         return Err(VerifyError::Untrusted("its timestamp is for another signature"));
     }
     let mut certificates = read_chain(&token.certificates)?;
@@ -42,8 +58,8 @@ pub(super) fn verify(
     let signed = encode(SET, &[token.attributes]);
     let signer = certificates
         .iter()
-        .find(|one| algorithm::verify_any_hash(one.public_key(), &signed, token.signature));
-    let signer = if token.info_digest.0.of(token.info) == token.info_digest.1 { signer } else { None };
+        .find(|certificate| algorithm::verify_any_hash(certificate.public_key(), &signed, token.signature));
+    let signer = if token.info_digest.is_of(token.info) { signer } else { None };
     let signer =
         signer.ok_or(VerifyError::Untrusted("its timestamp was changed, or is from an unknown authority"))?;
     let usage = super::certificates::parsed(signer)
@@ -66,21 +82,21 @@ fn read(token: &[u8]) -> Option<Token<'_>> {
         content = content.enter(SEQUENCE)?;
     }
     content.take(OID)?;
-    let mut signed_data = content.enter(0xa0)?.enter(SEQUENCE)?;
+    let mut signed_data = content.enter(TAG_0)?.enter(SEQUENCE)?;
     signed_data.take(INTEGER)?;
     signed_data.take(SET)?;
     let mut encapsulated = signed_data.enter(SEQUENCE)?;
     encapsulated.take(OID).filter(|&oid| oid == TST_INFO)?;
-    let info = encapsulated.enter(0xa0)?.take(OCTET_STRING)?;
-    let mut list = signed_data.enter(0xa0).unwrap_or(Reader(&[]));
+    let info = encapsulated.enter(TAG_0)?.take(OCTET_STRING)?;
+    let mut list = signed_data.enter(TAG_0).unwrap_or(Reader(&[]));
     let certificates = std::iter::from_fn(|| Some(list.element(SEQUENCE)?.encoded)).collect();
-    let _revocations = signed_data.take(0xa1);
+    let _revocations = signed_data.take(TAG_1);
 
     let mut signer = signed_data.enter(SET)?.enter(SEQUENCE)?;
     signer.take(INTEGER)?;
     let _identifier = signer.any()?;
     let info_hash = hash(&mut signer)?;
-    let attributes = signer.take(0xa0)?;
+    let attributes = signer.take(TAG_0)?;
     signer.take(SEQUENCE)?;
     let signature = signer.take(OCTET_STRING)?;
     let mut list = Reader(attributes);
@@ -93,12 +109,12 @@ fn read(token: &[u8]) -> Option<Token<'_>> {
     fields.take(INTEGER)?;
     let _policy = fields.take(OID)?;
     let mut imprint = fields.enter(SEQUENCE)?;
-    let imprint = (hash(&mut imprint)?, imprint.take(OCTET_STRING)?);
+    let imprint = StatedDigest { hash: hash(&mut imprint)?, value: imprint.take(OCTET_STRING)? };
     let _serial = fields.take(INTEGER)?;
     let time = ASN1Time::from_der(fields.element(GENERALIZED_TIME)?.encoded).ok()?.1.timestamp();
     Some(Token {
         info,
-        info_digest: (info_hash, info_digest),
+        info_digest: StatedDigest { hash: info_hash, value: info_digest },
         imprint,
         time,
         certificates,
