@@ -100,7 +100,7 @@ const DELETED_AT_ONCE: usize = 128;
 const LOCKS: usize = 4096;
 
 /// How many times a copy within the bucket is polled for completion, and the pause between polls: a minute in total.
-const COPY_LOOKS_MAX: usize = 600;
+const COPY_POLLS_MAX: usize = 600;
 const COPY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a request is retried when the service does not answer or is too busy.
@@ -120,7 +120,7 @@ type OwnerCheck = tokio::sync::OnceCell<Result<(), StoreError>>;
 
 /// Blobs in a bucket, with a local disk for uploads.
 pub struct BucketStore {
-    inside: Arc<Inside>,
+    access: Arc<BucketAccess>,
     /// `None` for a bucket in memory.
     connector: Option<Connector>,
     /// Whether new blobs are kept elsewhere, so that the bucket is only read and emptied.
@@ -136,7 +136,7 @@ pub struct BucketStore {
 }
 
 /// The access to the bucket, which the store shares with its open blobs.
-pub(crate) struct Inside {
+pub(crate) struct BucketAccess {
     runtime: Runtime,
     /// The disk, or another bucket in front of it.
     disk: Arc<dyn BlobStore>,
@@ -145,7 +145,7 @@ pub(crate) struct Inside {
     owner: Option<Owner>,
     /// Set if clients are redirected.
     signer: OnceLock<Arc<dyn Signer>>,
-    /// In a shared prefix, an `Inside` is made for a single blob, and this is the generation that it addresses.
+    /// In a shared prefix, a `BucketAccess` is made for a single blob, and this is the generation that it addresses.
     generation: Option<Generation>,
     /// Limits read-ahead: one permit for each span (the range of one request) that readers hold.
     read_ahead: Arc<tokio::sync::Semaphore>,
@@ -176,7 +176,7 @@ impl BucketStore {
             let owner = Some(Owner::new(&runtime, node, settings.leaving));
             let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, owner);
             store.start(&*probe, node, is_known).await.map_err(|error| settings.explain(error))?;
-            store.inside.redirect_if(settings.redirects, connector.signer(bucket)).await?;
+            store.access.redirect_if(settings.redirects, connector.signer(bucket)).await?;
             Ok(Arc::new(Self { connector: Some(connector), ..store }))
         })
     }
@@ -199,9 +199,9 @@ impl BucketStore {
             let probe = connector.connect(RETRIED_AT_START)?;
             let bucket = connector.connect(RETRIED_MAX)?;
             let store = Self::new(runtime, disk, bucket.clone(), &settings.prefix, settings.leaving, None);
-            let store = Self { shared: Some(Shared::new(store.inside.clone(), ledger, node)), ..store };
+            let store = Self { shared: Some(Shared::new(store.access.clone(), ledger, node)), ..store };
             store.start(&*probe, node, is_known).await.map_err(|error| settings.explain(error))?;
-            store.inside.redirect_if(settings.redirects, connector.signer(bucket)).await?;
+            store.access.redirect_if(settings.redirects, connector.signer(bucket)).await?;
             Ok(Arc::new(Self { connector: Some(connector), ..store }))
         })
     }
@@ -225,7 +225,7 @@ impl BucketStore {
         }
         let probe = Connector::new(settings)?.connect(RETRIED_AT_START)?;
         let store = Self::new(runtime, disk, probe, &settings.prefix, true, None);
-        match store.inside.has_blobs_of(node).await {
+        match store.access.has_blobs_of(node).await {
             Err(error) if has_none && settings::is_refusal(&error) => Ok(false),
             found => found.map_err(|error| settings.explain(error)),
         }
@@ -304,13 +304,23 @@ impl BucketStore {
         let signer = OnceLock::new();
         let generation = None;
         let opened = Mutex::default();
-        let inside =
-            Arc::new(Inside { runtime, disk, bucket, prefix, owner, signer, generation, read_ahead, opened });
+        let access = Arc::new(BucketAccess {
+            runtime,
+            disk,
+            bucket,
+            prefix,
+            owner,
+            signer,
+            generation,
+            read_ahead,
+            opened,
+        });
         let locks = (0..LOCKS).map(|_| tokio::sync::Mutex::default()).collect();
-        let [copying, deleting] = [BLOBS_AT_ONCE, DELETED_AT_ONCE].map(tokio::sync::Semaphore::new);
+        let copying = tokio::sync::Semaphore::new(BLOBS_AT_ONCE);
+        let deleting = tokio::sync::Semaphore::new(DELETED_AT_ONCE);
         let has_failed_write = AtomicBool::new(false);
         Self {
-            inside,
+            access,
             connector: None,
             leaving,
             shared: None,
@@ -322,16 +332,20 @@ impl BucketStore {
         }
     }
 
-    /// The `Inside` that addresses the object of a blob; `None` if the ledger records no object in the shared prefix.
-    fn inside_for(&self, digest: &Digest) -> Result<Option<Arc<Inside>>, StoreError> {
-        self.shared.as_ref().map_or_else(|| Ok(Some(self.inside.clone())), |shared| shared.stored(digest))
+    /// The `BucketAccess` that addresses the object of a blob; `None` if the ledger records no object in the shared
+    /// prefix.
+    fn access_for(&self, digest: &Digest) -> Result<Option<Arc<BucketAccess>>, StoreError> {
+        match &self.shared {
+            Some(shared) => shared.stored(digest),
+            None => Ok(Some(self.access.clone())),
+        }
     }
 
     /// Opens a blob of the bucket; `None` if the bucket does not have it.
     async fn find(&self, digest: &Digest) -> Result<Option<Arc<Object>>, StoreError> {
-        match self.inside_for(digest)? {
-            Some(inside) if digest.algorithm() == Algorithm::Sha256 => {
-                self.outage.interrupt(inside.find(digest)).await
+        match self.access_for(digest)? {
+            Some(access) if digest.algorithm() == Algorithm::Sha256 => {
+                self.outage.interrupt(access.find(digest)).await
             }
             _ => Ok(None),
         }
@@ -351,8 +365,8 @@ impl BucketStore {
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(None);
         }
-        let _alone = self.lock(digest).await;
-        let Some(blob) = self.inside.disk.open(digest).await? else { return Ok(None) };
+        let _digest_lock = self.lock(digest).await;
+        let Some(blob) = self.access.disk.open(digest).await? else { return Ok(None) };
         // `acquire` cannot fail: the semaphore is never closed.
         let _permit = self.copying.acquire().await;
         self.outage.check()?;
@@ -361,20 +375,21 @@ impl BucketStore {
             if let Some(shared) = &self.shared {
                 return shared.store(digest, &blob, is_pushed).await;
             }
-            let (owned, list) = tokio::join!(self.inside.check_owner(), self.inside.send(digest, &blob));
+            let (owned, list) = tokio::join!(self.access.check_owner(), self.access.send(digest, &blob));
             match owned.and(list)? {
-                Some(list) => self.inside.put(&self.inside.chain(digest), encode_list(&list)).await,
+                Some(list) => self.access.put(&self.access.chain(digest), encode_list(&list)).await,
                 None => Ok(()),
             }
         };
         // An outage does not interrupt the upload: on a slow link, the upload itself may be why a check timed out.
         if let Err(error) = stored.await {
             self.has_failed_write.fetch_or(matches!(error, StoreError::Io(_)), Ordering::Relaxed);
-            return self.outage.check().and(Err(error));
+            self.outage.check()?;
+            return Err(error);
         }
         let size = blob.size;
         drop(blob);
-        self.inside.disk.delete(std::slice::from_ref(digest)).await?;
+        self.access.disk.delete(std::slice::from_ref(digest)).await?;
         Ok(Some(size))
     }
 
@@ -382,16 +397,16 @@ impl BucketStore {
     async fn delete_one(&self, digest: Digest, owned: &OwnerCheck) -> Result<u64, StoreError> {
         // `acquire` cannot fail: the semaphore is never closed.
         let _permit = self.deleting.acquire().await;
-        let _alone = self.lock(&digest).await;
-        let here = self.inside.disk.delete(std::slice::from_ref(&digest)).await?;
+        let _digest_lock = self.lock(&digest).await;
+        let freed_on_disk = self.access.disk.delete(std::slice::from_ref(&digest)).await?;
         self.outage.check()?;
-        let there = self.inside.delete(&digest, owned).await?;
-        Ok(here.max(there))
+        let freed_in_bucket = self.access.delete(&digest, owned).await?;
+        Ok(freed_on_disk.max(freed_in_bucket))
     }
 
     /// Copies a blob from the bucket to the disk, verified, and removes it from the bucket unless other members read it.
     async fn to_disk(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
-        if self.is_shared() && self.inside.disk.open(digest).await?.is_some() {
+        if self.is_shared() && self.access.disk.open(digest).await?.is_some() {
             return Ok(None);
         }
         let Some(object) = self.find(digest).await? else { return Ok(None) };
@@ -401,7 +416,7 @@ impl BucketStore {
         let repository = dockless_oci::name::RepositoryName::parse("storage/move")
             .map_err(|error| StoreError::Io(error.to_string()))?;
         let upload = NewUpload { repository, subject: String::new(), hint: None, resumable: false };
-        let disk = &self.inside.disk;
+        let disk = &self.access.disk;
         let id = disk.begin(upload).await?;
         let copied = async {
             let mut writer = disk.append(&id, Some(0)).await?;
@@ -423,9 +438,9 @@ impl BucketStore {
         // Close the blob first: deleting an open blob would make a copy for its reader.
         drop(blob);
         if !self.is_shared() {
-            let _alone = self.lock(digest).await;
-            self.inside.delete(digest, &OwnerCheck::new()).await?;
-            self.inside.release_if_empty().await?;
+            let _digest_lock = self.lock(digest).await;
+            self.access.delete(digest, &OwnerCheck::new()).await?;
+            self.access.release_if_empty().await?;
         }
         Ok(Some(size))
     }
@@ -433,11 +448,11 @@ impl BucketStore {
 
 impl fmt::Debug for BucketStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BucketStore").field("bucket", &self.inside.bucket.to_string()).finish_non_exhaustive()
+        f.debug_struct("BucketStore").field("bucket", &self.access.bucket.to_string()).finish_non_exhaustive()
     }
 }
 
-impl Inside {
+impl BucketAccess {
     fn place(&self, kind: &str, digest: &Digest) -> Path {
         let hex = digest.hex();
         let prefix = &self.prefix;
@@ -500,7 +515,7 @@ impl Inside {
 
     /// Writes and removes a test blob, to detect two mistakes at the start: a missing permission, and a `disk` that
     /// uses the same bucket and prefix. In the second case, a moved blob would be copied onto itself and then deleted.
-    async fn try_out(&self, node: &str) -> Result<(), StoreError> {
+    async fn write_test_blob(&self, node: &str) -> Result<(), StoreError> {
         // The content is the same at each start, so this also removes the test blob that a failed start has left.
         let bytes = Bytes::from(format!("a test of the bucket by {node}"));
         let digest = Digest::sha256(&bytes);
@@ -520,7 +535,7 @@ impl Inside {
     /// deleted.
     async fn copy(&self, from: &Path, to: &Path, size: u64) -> Result<(), StoreError> {
         self.bucket.copy(from, to).await.map_err(failed)?;
-        for _ in 0..COPY_LOOKS_MAX {
+        for _ in 0..COPY_POLLS_MAX {
             if self.bucket.head(to).await.map_err(failed)?.size == size {
                 return Ok(());
             }
@@ -553,8 +568,8 @@ impl Inside {
     /// Uploads a verified blob from the disk to the bucket. Returns its chain list, if the blob needs one.
     async fn send(&self, digest: &Digest, blob: &Blob) -> Result<Option<ChainList>, StoreError> {
         let known = self.disk.chain_list(digest).await?;
-        let mut progress =
-            (known.is_none() && blob.size > piece_bytes(blob.size)).then(|| RunningHashes::new(None));
+        let must_compute_list = known.is_none() && blob.size > piece_bytes(blob.size);
+        let mut progress = must_compute_list.then(|| RunningHashes::new(None));
         self.upload(&self.blob(digest), blob, &mut progress).await?;
         Ok(known.or_else(|| progress.and_then(|progress| progress.chain())))
     }
@@ -568,7 +583,7 @@ impl Inside {
     ) -> Result<(), StoreError> {
         let part_bytes = PART_BYTES_MIN.max(blob.size.div_ceil(PARTS_MAX));
         if blob.size <= part_bytes {
-            let bytes = part(blob, 0, part_bytes, progress.as_mut()).await?;
+            let bytes = read_part(blob, 0, part_bytes, progress.as_mut()).await?;
             self.put(place, bytes).await?;
         } else {
             let mut upload = self.bucket.put_multipart(place).await.map_err(failed)?;
@@ -576,7 +591,7 @@ impl Inside {
                 let mut sending = stream::FuturesUnordered::new();
                 let mut at = 0;
                 while at < blob.size {
-                    let bytes = part(blob, at, part_bytes, progress.as_mut()).await?;
+                    let bytes = read_part(blob, at, part_bytes, progress.as_mut()).await?;
                     at += bytes.len() as u64;
                     sending.push(upload.put_part(bytes.into()));
                     if sending.len() >= PARTS_AT_ONCE {
@@ -610,7 +625,7 @@ impl Inside {
         // A deletion must reach all readers, also those that opened the blob at the same time.
         let object = opened.get(digest).and_then(Weak::upgrade).unwrap_or_else(|| {
             Arc::new(Object {
-                inside: self.clone(),
+                access: self.clone(),
                 digest: digest.clone(),
                 size,
                 list,
@@ -644,18 +659,18 @@ impl Inside {
     /// Reads and hashes a whole blob of the bucket, at most at `rate` bytes per second. The blob is quarantined if two
     /// reads give the same wrong bytes.
     async fn hash(&self, digest: &Digest, rate: Option<u64>) -> Result<Option<RunningHashes>, StoreError> {
-        let mut wrong = Vec::new();
+        let mut wrong_digests = Vec::new();
         for _ in 0..2 {
             let Some(progress) = self.hash_once(digest, rate).await? else { return Ok(None) };
             match progress.digest(Algorithm::Sha256) {
                 Some(found) if found == *digest => return Ok(Some(progress)),
-                found => wrong.push(found),
+                found => wrong_digests.push(found),
             }
         }
-        if wrong[0] != wrong[1] {
-            return Err(unsteady(digest));
+        if wrong_digests[0] != wrong_digests[1] {
+            return Err(inconsistent_reads(digest));
         }
-        self.put_aside(digest).await;
+        self.quarantine(digest).await;
         Err(StoreError::Damaged(digest.clone()))
     }
 
@@ -685,7 +700,7 @@ impl Inside {
     }
 
     /// Moves a damaged blob to quarantine, so that it counts as missing and can be pushed again.
-    async fn put_aside(&self, digest: &Digest) {
+    async fn quarantine(&self, digest: &Digest) {
         let place = Path::from(format!("{}/quarantine/sha256-{}", self.prefix, digest.hex()));
         let moved = async {
             let size = self.bucket.head(&self.blob(digest)).await.map_err(failed)?.size;
@@ -733,7 +748,7 @@ async fn read_text(bucket: &dyn ObjectStore, place: &Path) -> Result<Option<Stri
 }
 
 /// Reads a part of a blob, and hashes it if `progress` is given.
-async fn part(
+async fn read_part(
     blob: &Blob,
     from: u64,
     length: u64,
@@ -743,8 +758,8 @@ async fn part(
     let mut bytes = BytesMut::with_capacity(usize::try_from(end - from).unwrap_or_default());
     while from + (bytes.len() as u64) < end {
         let at = from + bytes.len() as u64;
-        let most = usize::try_from(end - at).unwrap_or(READ_BYTES_MAX);
-        let read = blob.read(at, most).await?;
+        let remaining = usize::try_from(end - at).unwrap_or(READ_BYTES_MAX);
+        let read = blob.read(at, remaining).await?;
         if let Some(progress) = &mut progress {
             progress.update(&read, |_| ());
         }
@@ -769,10 +784,10 @@ fn decode_list(size: u64, bytes: &[u8]) -> Option<ChainList> {
 /// The result of a `GET`; `None` only if the service itself says that the object does not exist. The 404 of a gateway, or
 /// of a bucket that is away, is an error.
 fn existing<T>(result: object_store::Result<T>) -> Result<Option<T>, StoreError> {
-    let is_proof =
+    let is_from_service =
         |text: String| !text.contains("404 Not Found") || ABSENT.iter().any(|code| text.contains(code));
     match result {
-        Err(object_store::Error::NotFound { source, .. }) if is_proof(source.to_string()) => Ok(None),
+        Err(object_store::Error::NotFound { source, .. }) if is_from_service(source.to_string()) => Ok(None),
         result => result.map(Some).map_err(failed),
     }
 }
@@ -785,7 +800,7 @@ fn failed(error: object_store::Error) -> StoreError {
 }
 
 /// The error for reads that are wrong in different ways. The object itself may be intact.
-fn unsteady(digest: &Digest) -> StoreError {
+fn inconsistent_reads(digest: &Digest) -> StoreError {
     StoreError::Io(format!("the bucket: two reads of {digest} gave different bytes"))
 }
 
@@ -806,14 +821,14 @@ impl BlobStore for BucketStore {
         {
             return Ok(Some(Reader::open(object)));
         }
-        if let Some(blob) = self.inside.disk.open(digest).await? {
+        if let Some(blob) = self.access.disk.open(digest).await? {
             return Ok(Some(blob));
         }
         if let Some(object) = self.find(digest).await? {
             return Ok(Some(Reader::open(object)));
         }
         // Try the disk again: the blob may have been moved there from the bucket between the two lookups.
-        self.inside.disk.open(digest).await
+        self.access.disk.open(digest).await
     }
 
     fn sharing(&self, digest: &Digest) -> Sharing {
@@ -827,83 +842,88 @@ impl BlobStore for BucketStore {
 
     async fn list_buckets(&self, first: u8) -> Result<HashMap<Digest, u64>, StoreError> {
         self.outage.check()?;
-        let Inside { disk, bucket, prefix, .. } = &*self.inside;
+        let BucketAccess { disk, bucket, prefix, .. } = &*self.access;
         let owned = async {
             match &self.shared {
                 Some(_) if self.leaving => Ok(()),
                 Some(shared) => shared.refuse_foreign().await,
-                None => self.inside.check_owner().await,
+                None => self.access.check_owner().await,
             }
         };
         let (owned, folder) = tokio::join!(owned, inventory::list_folder(&**bucket, prefix, first));
         let folder = owned.and(folder)?;
         let mut blobs = disk.list_buckets(first).await?;
         for (digest, objects) in folder {
-            let generation = self.shared.as_ref().map(|shared| shared.generation(&digest)).transpose()?;
             // In a shared prefix, only the generation in the ledger counts. Otherwise only a name without one does.
-            let is_current = |object: &&inventory::Listed| {
-                generation.is_none_or(|stored| stored.is_some()) && object.generation == generation.flatten()
+            let generation = match &self.shared {
+                Some(shared) => shared.generation(&digest)?,
+                None => None,
             };
-            blobs.extend(objects.iter().find(is_current).map(|object| (digest, object.size)));
+            if self.is_shared() && generation.is_none() {
+                continue;
+            }
+            if let Some(object) = objects.iter().find(|object| object.generation == generation) {
+                blobs.insert(digest, object.size);
+            }
         }
         Ok(blobs)
     }
 
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
-        match self.inside.disk.chain_list(digest).await? {
+        match self.access.disk.chain_list(digest).await? {
             Some(list) => Ok(Some(list)),
             None => Ok(self.find(digest).await?.and_then(|object| object.list.clone())),
         }
     }
 
     async fn begin(&self, upload: NewUpload) -> Result<UploadId, StoreError> {
-        self.inside.disk.begin(upload).await
+        self.access.disk.begin(upload).await
     }
 
     async fn upload(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
-        self.inside.disk.upload(id).await
+        self.access.disk.upload(id).await
     }
 
     async fn uploads(&self) -> Result<Vec<UploadStatus>, StoreError> {
-        self.inside.disk.uploads().await
+        self.access.disk.uploads().await
     }
 
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
-        self.inside.disk.append(id, at).await
+        self.access.disk.append(id, at).await
     }
 
     async fn open_upload(&self, id: &UploadId) -> Result<Option<Arc<dyn crate::BlobRead>>, StoreError> {
-        self.inside.disk.open_upload(id).await
+        self.access.disk.open_upload(id).await
     }
 
     async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError> {
-        self.inside.disk.read_upload(id, offset, max).await
+        self.access.disk.read_upload(id, offset, max).await
     }
 
     async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError> {
-        self.inside.disk.upload_digest(id, algorithm).await
+        self.access.disk.upload_digest(id, algorithm).await
     }
 
     async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {
-        self.inside.disk.partial_chain_list(id, size).await
+        self.access.disk.partial_chain_list(id, size).await
     }
 
     async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
-        self.inside.disk.seal(id, digest).await
+        self.access.disk.seal(id, digest).await
     }
 
     async fn publish(&self, id: &UploadId, digest: &Digest) -> Result<(), StoreError> {
-        self.inside.disk.publish(id, digest).await?;
+        self.access.disk.publish(id, digest).await?;
         if self.leaving { Ok(()) } else { self.to_bucket(digest, true).await.map(drop) }
     }
 
     async fn store(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError> {
-        self.inside.disk.store(digest, bytes).await?;
+        self.access.disk.store(digest, bytes).await?;
         if self.leaving { Ok(()) } else { self.to_bucket(digest, true).await.map(drop) }
     }
 
     async fn take_over(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
-        let taken = self.inside.disk.take_over(digest).await?;
+        let taken = self.access.disk.take_over(digest).await?;
         if taken.is_some() && !self.leaving {
             self.to_bucket(digest, true).await?;
         }
@@ -911,11 +931,11 @@ impl BlobStore for BucketStore {
     }
 
     fn takes_verified(&self, size: u64) -> bool {
-        self.inside.disk.takes_verified(size)
+        self.access.disk.takes_verified(size)
     }
 
     async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError> {
-        let taken = self.inside.disk.take_verified(digest, file).await?;
+        let taken = self.access.disk.take_verified(digest, file).await?;
         if taken && !self.leaving {
             self.to_bucket(digest, true).await?;
         }
@@ -928,26 +948,30 @@ impl BlobStore for BucketStore {
         }
         self.note_leaving().await?;
         match self.to_disk(digest).await? {
-            None => self.inside.disk.settle(digest).await,
+            None => self.access.disk.settle(digest).await,
             moved => Ok(moved),
         }
     }
 
     async fn scrub(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError> {
-        if let Some(size) = self.inside.disk.scrub(digest, rate).await? {
+        if let Some(size) = self.access.disk.scrub(digest, rate).await? {
             return Ok(Some(size));
         }
         if digest.algorithm() != Algorithm::Sha256 {
             return Ok(None);
         }
-        let Some(inside) = self.inside_for(digest)? else { return Ok(None) };
-        Ok(inside.hash(digest, Some(rate)).await?.map(|progress| progress.length()))
+        let Some(access) = self.access_for(digest)? else { return Ok(None) };
+        Ok(access.hash(digest, Some(rate)).await?.map(|progress| progress.length()))
     }
 
     async fn delete(&self, digests: &[Digest]) -> Result<u64, StoreError> {
         if let Some(shared) = &self.shared {
-            let own = self.inside.disk.delete(digests).await?;
-            return Ok(if self.leaving { own } else { own.max(shared.delete(digests).await?) });
+            let freed_on_disk = self.access.disk.delete(digests).await?;
+            return Ok(if self.leaving {
+                freed_on_disk
+            } else {
+                freed_on_disk.max(shared.delete(digests).await?)
+            });
         }
         let owned = OwnerCheck::new();
         let deleting = digests.iter().cloned().map(|digest| self.delete_one(digest, &owned));
@@ -956,12 +980,12 @@ impl BlobStore for BucketStore {
         let deleted: Vec<_> = stream::iter(deleting).buffer_unordered(DELETED_AT_ONCE).collect().await;
         let freed = deleted.into_iter().sum::<Result<u64, StoreError>>()?;
         if owned.get() == Some(&Ok(())) {
-            self.inside.release_if_empty().await?;
+            self.access.release_if_empty().await?;
         }
         Ok(freed)
     }
 
     async fn cancel(&self, id: &UploadId) -> Result<(), StoreError> {
-        self.inside.disk.cancel(id).await
+        self.access.disk.cancel(id).await
     }
 }

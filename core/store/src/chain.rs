@@ -63,7 +63,10 @@ impl ChainList {
     #[must_use]
     pub fn covers(&self, index: usize) -> bool {
         let last = usize::try_from(self.size.div_ceil(piece_bytes(self.size))).unwrap_or(usize::MAX) - 1;
-        index < self.states.len() || index == last && self.states.len() == last
+        let has_state_after = index < self.states.len();
+        // The last piece is verified against the digest, so it needs only the state before it.
+        let is_last_of_complete_list = index == last && self.states.len() == last;
+        has_state_after || is_last_of_complete_list
     }
 
     /// Bytes of the blob.
@@ -99,13 +102,13 @@ impl ChainList {
         if !self.covers(index) || bytes.len() != length {
             return false;
         }
-        let mut hash = self.before(index);
+        let mut hash = self.state_before(index);
         hash.update(bytes);
-        self.holds(index, &hash, digest)
+        self.matches_state_after(index, &hash, digest)
     }
 
     /// The state of the hash before piece `index`.
-    pub(crate) fn before(&self, index: usize) -> Sha256State {
+    pub(crate) fn state_before(&self, index: usize) -> Sha256State {
         match index.checked_sub(1) {
             None => Sha256State::new(),
             Some(previous) => {
@@ -116,7 +119,7 @@ impl ChainList {
 
     /// Whether `after`, the state of the hash after piece `index`, matches the next state of this list, or the blob's
     /// digest for the last piece.
-    pub(crate) fn holds(&self, index: usize, after: &Sha256State, digest: &Digest) -> bool {
+    pub(crate) fn matches_state_after(&self, index: usize, after: &Sha256State, digest: &Digest) -> bool {
         match self.states.get(index) {
             Some(state) => after.chaining_value().as_ref() == Some(state),
             None => after.length() == self.size && after.finish() == *digest,

@@ -32,9 +32,9 @@ use self::blobs::reader::Reader;
 use self::context::{Context, Pace};
 use self::layout::Layout;
 use self::prepare::Shards;
+use self::uploads::live_status::LiveStatus;
 use self::uploads::marks::Marks;
 use self::uploads::session::{Session, Stage};
-use self::uploads::standing::Standing;
 use self::uploads::work::{Work, remove_files};
 use self::uploads::writer::FilesystemWriter;
 use self::uploads::{publish, restore};
@@ -87,11 +87,9 @@ impl FilesystemStore {
         };
         let (shards, found): (_, _) = prepared.await?.map_err(|error: StoreError| error)?;
         let sessions = Sessions::default();
-        sessions.lock().extend(
-            found
-                .into_iter()
-                .map(|(status, slots)| (status.id.clone(), Arc::new(Session::dormant(status, slots)))),
-        );
+        for (status, slots) in found {
+            sessions.lock().insert(status.id.clone(), Arc::new(Session::dormant(status, slots)));
+        }
         let files = Arc::new(BlobFiles::new(context.clone()));
         Ok(Arc::new(Self { context, files, shards: Arc::new(shards), sessions: Arc::new(sessions) }))
     }
@@ -106,12 +104,12 @@ impl FilesystemStore {
         // Inserted before its files exist, so that concurrent calls cannot exceed the limit.
         self.sessions.insert(&session, self.context.settings.uploads_max)?;
         let sessions = self.sessions.clone();
-        let begun = self.with_work("begin an upload", &session, move |context, standing, work| {
-            let begun = context.try_allocate(0).and_then(|_| work.begin(context, standing));
+        let begun = self.with_work("begin an upload", &session, move |context, live_status, work| {
+            let begun = context.try_allocate(0).and_then(|_| work.begin(context, live_status));
             if begun.is_err() {
-                sessions.remove(standing.id());
+                sessions.remove(live_status.id());
                 // Ignore a failed cleanup: the caller needs the first error.
-                let _ = remove_files(context, standing);
+                let _ = remove_files(context, live_status);
             }
             begun
         });
@@ -123,7 +121,7 @@ impl FilesystemStore {
         &self,
         name: &'static str,
         session: &Arc<Session>,
-        job: impl FnOnce(&Context, &Standing, &mut Work) -> Result<T, StoreError> + Send + 'static,
+        job: impl FnOnce(&Context, &LiveStatus, &mut Work) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let mut stage = session.lock().await;
         let context = self.context.clone();
@@ -131,9 +129,9 @@ impl FilesystemStore {
         let sessions = self.sessions.clone();
         let job = move || {
             let result =
-                session.work(&context, &mut stage).and_then(|work| job(&context, &session.standing, work));
+                session.work(&context, &mut stage).and_then(|work| job(&context, &session.live_status, work));
             if matches!(*stage, Stage::Gone) {
-                sessions.remove(session.standing.id());
+                sessions.remove(session.live_status.id());
             }
             result
         };
@@ -164,7 +162,7 @@ impl Sessions {
         if sessions.len() >= uploads_max {
             return Err(StoreError::TooManyUploads);
         }
-        sessions.insert(session.standing.id().clone(), session.clone());
+        sessions.insert(session.live_status.id().clone(), session.clone());
         Ok(())
     }
 
@@ -208,30 +206,30 @@ impl BlobStore for FilesystemStore {
 
     async fn upload(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
         let session = self.sessions.get(id)?;
-        if !session.standing.is_awake() {
+        if !session.live_status.is_checked() {
             self.with_work("look at an upload", &session, |_, _, _| Ok(())).await?;
         }
-        Ok(session.standing.status())
+        Ok(session.live_status.status())
     }
 
     async fn uploads(&self) -> Result<Vec<UploadStatus>, StoreError> {
-        Ok(self.sessions.lock().values().map(|session| session.standing.status()).collect())
+        Ok(self.sessions.lock().values().map(|session| session.live_status.status()).collect())
     }
 
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
         let session = self.sessions.get(id)?;
-        let generation = session.standing.fence();
-        if session.standing.is_awake() {
+        let generation = session.live_status.fence();
+        if session.live_status.is_checked() {
             let mut stage = session.lock().await;
             session.work(&self.context, &mut stage)?.unseal();
         } else {
-            let look = |_: &Context, _: &Standing, work: &mut Work| {
+            let unseal = |_: &Context, _: &LiveStatus, work: &mut Work| {
                 work.unseal();
                 Ok(())
             };
-            self.with_work("look at an upload", &session, look).await?;
+            self.with_work("look at an upload", &session, unseal).await?;
         }
-        let held = session.standing.offset();
+        let held = session.live_status.offset();
         if at.is_some_and(|at| at != held) {
             return Err(StoreError::OffsetMismatch { held });
         }
@@ -240,7 +238,7 @@ impl BlobStore for FilesystemStore {
 
     async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         let session = self.sessions.get(id)?;
-        let held = session.standing.offset().saturating_sub(offset);
+        let held = session.live_status.offset().saturating_sub(offset);
         let length = usize::try_from(held).unwrap_or(usize::MAX).min(max).min(READ_BYTES_MAX);
         if length == 0 {
             return Err(StoreError::UploadUnknown);
@@ -270,7 +268,7 @@ impl BlobStore for FilesystemStore {
     }
 
     async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError> {
-        let read = move |_: &Context, _: &Standing, work: &mut Work| Ok(work.progress.digest(algorithm));
+        let read = move |_: &Context, _: &LiveStatus, work: &mut Work| Ok(work.progress.digest(algorithm));
         self.with_work("read the digest of an upload", &self.sessions.get(id)?, read).await
     }
 
@@ -284,27 +282,27 @@ impl BlobStore for FilesystemStore {
 
     async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
         let session = self.sessions.get(id)?;
-        session.standing.fence();
+        session.live_status.fence();
         let digest = digest.clone();
-        let seal = move |context: &Context, standing: &Standing, work: &mut Work| {
-            work.seal(context, standing, &digest)
+        let seal = move |context: &Context, live_status: &LiveStatus, work: &mut Work| {
+            work.seal(context, live_status, &digest)
         };
         self.with_work("seal an upload", &session, seal).await
     }
 
     async fn publish(&self, id: &UploadId, digest: &Digest) -> Result<(), StoreError> {
         let session = self.sessions.get(id)?;
-        let alone = self.files.lock(digest).await;
+        let digest_lock = self.files.lock(digest).await;
         let mut stage = session.lock().await;
         let files = self.files.clone();
         let shards = self.shards.clone();
         let sessions = self.sessions.clone();
         let digest = digest.clone();
         let job = move || {
-            let _alone = alone;
+            let _digest_lock = digest_lock;
             let published = publish::publish(&files, &shards, &session, &mut stage, &digest);
             if matches!(*stage, Stage::Gone) {
-                sessions.remove(session.standing.id());
+                sessions.remove(session.live_status.id());
             }
             published
         };
@@ -337,7 +335,7 @@ impl BlobStore for FilesystemStore {
 
     async fn cancel(&self, id: &UploadId) -> Result<(), StoreError> {
         let session = self.sessions.get(id)?;
-        session.standing.fence();
+        session.live_status.fence();
         let mut stage = session.lock().await;
         let context = self.context.clone();
         let sessions = self.sessions.clone();
@@ -345,9 +343,9 @@ impl BlobStore for FilesystemStore {
             if matches!(*stage, Stage::Gone) {
                 return Err(StoreError::UploadUnknown);
             }
-            remove_files(&context, &session.standing)?;
+            remove_files(&context, &session.live_status)?;
             *stage = Stage::Gone;
-            sessions.remove(session.standing.id());
+            sessions.remove(session.live_status.id());
             Ok(())
         };
         self.context.runtime.blocking("cancel an upload", job).await?

@@ -24,11 +24,11 @@ use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 pub struct MemoryStore {
     runtime: Runtime,
     settings: Settings,
-    held: Arc<Mutex<Held>>,
+    contents: Arc<Mutex<Contents>>,
 }
 
 #[derive(Default)]
-struct Held {
+struct Contents {
     blobs: HashMap<Digest, Bytes>,
     uploads: BTreeMap<UploadId, Session>,
 }
@@ -46,7 +46,7 @@ impl MemoryStore {
     /// Creates an empty store, which uses only the clock and the randomness of `runtime`.
     #[must_use]
     pub fn new(runtime: Runtime, settings: Settings) -> Arc<Self> {
-        Arc::new(Self { runtime, settings, held: Arc::default() })
+        Arc::new(Self { runtime, settings, contents: Arc::default() })
     }
 }
 
@@ -59,14 +59,16 @@ impl fmt::Debug for MemoryStore {
 #[async_trait]
 impl BlobStore for MemoryStore {
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError> {
-        let bytes = lock(&self.held).blobs.get(digest).cloned();
+        let bytes = lock(&self.contents).blobs.get(digest).cloned();
         Ok(bytes.map(Blob::from))
     }
 
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
-        let bytes = lock(&self.held).blobs.get(digest).cloned();
+        let bytes = lock(&self.contents).blobs.get(digest).cloned();
         let mut progress = RunningHashes::new(None);
-        bytes.iter().for_each(|bytes| progress.update(bytes, |_| ()));
+        if let Some(bytes) = &bytes {
+            progress.update(bytes, |_| ());
+        }
         if digest.algorithm() == Algorithm::Sha256 { Ok(progress.chain()) } else { Ok(None) }
     }
 
@@ -74,18 +76,18 @@ impl BlobStore for MemoryStore {
         let id = UploadId::random(&*self.runtime.entropy);
         let now_ms = self.runtime.clock.unix_ms();
         let status = upload.status(id.clone(), now_ms)?;
-        let mut held = lock(&self.held);
-        if held.uploads.len() >= self.settings.uploads_max {
+        let mut contents = lock(&self.contents);
+        if contents.uploads.len() >= self.settings.uploads_max {
             return Err(StoreError::TooManyUploads);
         }
         let progress = RunningHashes::new(status.hint);
         let session = Session { status, generation: 0, progress, bytes: BytesMut::new(), sealed: None };
-        held.uploads.insert(id.clone(), session);
+        contents.uploads.insert(id.clone(), session);
         Ok(id)
     }
 
     async fn upload(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
-        lock(&self.held)
+        lock(&self.contents)
             .uploads
             .get(id)
             .map(|session| session.status.clone())
@@ -93,12 +95,12 @@ impl BlobStore for MemoryStore {
     }
 
     async fn uploads(&self) -> Result<Vec<UploadStatus>, StoreError> {
-        Ok(lock(&self.held).uploads.values().map(|session| session.status.clone()).collect())
+        Ok(lock(&self.contents).uploads.values().map(|session| session.status.clone()).collect())
     }
 
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
-        let mut held = lock(&self.held);
-        let session = held.fence(id)?;
+        let mut contents = lock(&self.contents);
+        let session = contents.fence(id)?;
         if at.is_some_and(|at| at != session.status.offset) {
             return Err(StoreError::OffsetMismatch { held: session.status.offset });
         }
@@ -106,33 +108,38 @@ impl BlobStore for MemoryStore {
         Ok(Box::new(MemoryWriter {
             runtime: self.runtime.clone(),
             limit: self.settings.upload_bytes_max,
-            held: self.held.clone(),
+            contents: self.contents.clone(),
             id: id.clone(),
             generation: session.generation,
         }))
     }
 
     async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError> {
-        let held = lock(&self.held);
-        let bytes = &held.uploads.get(id).ok_or(StoreError::UploadUnknown)?.bytes;
+        let contents = lock(&self.contents);
+        let bytes = &contents.uploads.get(id).ok_or(StoreError::UploadUnknown)?.bytes;
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..));
         let rest = rest.filter(|rest| !rest.is_empty()).ok_or(StoreError::UploadUnknown)?;
         Ok(Bytes::copy_from_slice(&rest[..rest.len().min(max).min(READ_BYTES_MAX)]))
     }
 
     async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError> {
-        let held = lock(&self.held);
-        let session = held.uploads.get(id).ok_or(StoreError::UploadUnknown)?;
+        let contents = lock(&self.contents);
+        let session = contents.uploads.get(id).ok_or(StoreError::UploadUnknown)?;
         Ok(session.progress.digest(algorithm))
     }
 
     async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {
-        Ok(lock(&self.held).uploads.get(id).ok_or(StoreError::UploadUnknown)?.progress.partial_chain(size))
+        Ok(lock(&self.contents)
+            .uploads
+            .get(id)
+            .ok_or(StoreError::UploadUnknown)?
+            .progress
+            .partial_chain(size))
     }
 
     async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
-        let mut held = lock(&self.held);
-        let session = held.fence(id)?;
+        let mut contents = lock(&self.contents);
+        let session = contents.fence(id)?;
         session.sealed = None;
         let known = session.progress.digest(digest.algorithm());
         let computed = known.unwrap_or_else(|| Digest::of(digest.algorithm(), &session.bytes));
@@ -144,13 +151,13 @@ impl BlobStore for MemoryStore {
     }
 
     async fn publish(&self, id: &UploadId, digest: &Digest) -> Result<(), StoreError> {
-        let mut held = lock(&self.held);
-        let session = held.uploads.get(id).ok_or(StoreError::UploadUnknown)?;
+        let mut contents = lock(&self.contents);
+        let session = contents.uploads.get(id).ok_or(StoreError::UploadUnknown)?;
         if session.sealed.as_ref() != Some(digest) {
             return Err(StoreError::NotSealed);
         }
-        if let Some(session) = held.uploads.remove(id) {
-            held.blobs.insert(digest.clone(), session.bytes.freeze());
+        if let Some(session) = contents.uploads.remove(id) {
+            contents.blobs.insert(digest.clone(), session.bytes.freeze());
         }
         Ok(())
     }
@@ -160,7 +167,7 @@ impl BlobStore for MemoryStore {
         if computed != *digest {
             return Err(StoreError::DigestMismatch { computed });
         }
-        lock(&self.held).blobs.insert(computed, bytes);
+        lock(&self.contents).blobs.insert(computed, bytes);
         Ok(())
     }
 
@@ -178,21 +185,21 @@ impl BlobStore for MemoryStore {
     }
 
     async fn scrub(&self, digest: &Digest, _rate: u64) -> Result<Option<u64>, StoreError> {
-        Ok(lock(&self.held).blobs.get(digest).map(|bytes| bytes.len() as u64))
+        Ok(lock(&self.contents).blobs.get(digest).map(|bytes| bytes.len() as u64))
     }
 
     async fn delete(&self, digests: &[Digest]) -> Result<u64, StoreError> {
-        let mut held = lock(&self.held);
-        let removed = digests.iter().filter_map(|digest| held.blobs.remove(digest));
+        let mut contents = lock(&self.contents);
+        let removed = digests.iter().filter_map(|digest| contents.blobs.remove(digest));
         Ok(removed.map(|bytes| bytes.len() as u64).sum())
     }
 
     async fn cancel(&self, id: &UploadId) -> Result<(), StoreError> {
-        lock(&self.held).uploads.remove(id).map(drop).ok_or(StoreError::UploadUnknown)
+        lock(&self.contents).uploads.remove(id).map(drop).ok_or(StoreError::UploadUnknown)
     }
 }
 
-impl Held {
+impl Contents {
     /// Fences the writers of an upload.
     fn fence(&mut self, id: &UploadId) -> Result<&mut Session, StoreError> {
         let session = self.uploads.get_mut(id).ok_or(StoreError::UploadUnknown)?;
@@ -202,14 +209,14 @@ impl Held {
 }
 
 /// Every change is a single step, so the value is valid even after a panic.
-fn lock(held: &Mutex<Held>) -> MutexGuard<'_, Held> {
-    held.lock()
+fn lock(contents: &Mutex<Contents>) -> MutexGuard<'_, Contents> {
+    contents.lock()
 }
 
 struct MemoryWriter {
     runtime: Runtime,
     limit: u64,
-    held: Arc<Mutex<Held>>,
+    contents: Arc<Mutex<Contents>>,
     id: UploadId,
     generation: u64,
 }
@@ -219,8 +226,8 @@ impl MemoryWriter {
         &self,
         work: impl FnOnce(&mut Session) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let mut held = lock(&self.held);
-        match held.uploads.get_mut(&self.id) {
+        let mut contents = lock(&self.contents);
+        match contents.uploads.get_mut(&self.id) {
             Some(session) if session.generation == self.generation => work(session),
             _ => Err(StoreError::Fenced),
         }

@@ -43,8 +43,8 @@ impl RunningHashes {
             hinted.update(bytes);
         }
         while !bytes.is_empty() {
-            let left = PIECE_BYTES_MIN - self.length() % PIECE_BYTES_MIN;
-            let taken = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
+            let until_border = PIECE_BYTES_MIN - self.length() % PIECE_BYTES_MIN;
+            let taken = usize::try_from(until_border).unwrap_or(usize::MAX).min(bytes.len());
             self.sha256.update(&bytes[..taken]);
             bytes = &bytes[taken..];
             if self.length().is_multiple_of(PIECE_BYTES_MIN) {
@@ -60,8 +60,10 @@ impl RunningHashes {
 
     /// The digest of all bytes so far, if it can be computed without reading them again.
     pub(crate) fn digest(&self, algorithm: Algorithm) -> Option<Digest> {
+        if algorithm == Algorithm::Sha256 {
+            return Some(self.sha256.finish());
+        }
         match &self.hinted {
-            _ if algorithm == Algorithm::Sha256 => Some(self.sha256.finish()),
             Some(hinted) if hinted.algorithm() == algorithm => Some(hinted.clone().finish()),
             _ => None,
         }
@@ -72,7 +74,7 @@ impl RunningHashes {
         if size < self.length() {
             return None;
         }
-        Some(self.chain.clone()?.beginning(size))
+        Some(self.chain.clone()?.partial_list(size))
     }
 
     /// The chain list, if all of its states were recorded.

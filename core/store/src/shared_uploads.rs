@@ -61,7 +61,7 @@ pub trait UploadHolder: Send + Sync {
 
 /// The blobs of this node, with the uploads of all members.
 pub struct SharedUploads {
-    own: Arc<dyn BlobStore>,
+    local: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     peers: Vec<Arc<dyn UploadPeers>>,
     /// Maps the uploads of other nodes that are finished here to their local copies.
@@ -69,7 +69,7 @@ pub struct SharedUploads {
 }
 
 /// An upload of another node.
-struct Elsewhere {
+struct RemoteUpload {
     holder: Box<dyn UploadHolder>,
     clock: Arc<dyn Clock>,
     status: UploadStatus,
@@ -84,37 +84,37 @@ fn unexpected() -> StoreError {
 }
 
 impl SharedUploads {
-    /// Wraps the store `own`, so that it also finds the uploads of `peers`.
+    /// Wraps the store `local`, so that it also finds the uploads of `peers`.
     #[must_use]
     pub fn new(
-        own: Arc<dyn BlobStore>,
+        local: Arc<dyn BlobStore>,
         clock: Arc<dyn Clock>,
         peers: Vec<Arc<dyn UploadPeers>>,
     ) -> Arc<Self> {
-        Arc::new(Self { own, clock, peers, copies: Mutex::default() })
+        Arc::new(Self { local, clock, peers, copies: Mutex::default() })
     }
 
-    async fn find(&self, id: &UploadId) -> Result<Elsewhere, StoreError> {
+    async fn find(&self, id: &UploadId) -> Result<RemoteUpload, StoreError> {
         for peers in &self.peers {
             if let Some((holder, status)) = peers.find_upload(id).await {
-                return Ok(Elsewhere { holder, clock: self.clock.clone(), status });
+                return Ok(RemoteUpload { holder, clock: self.clock.clone(), status });
             }
         }
         Err(StoreError::UploadUnknown)
     }
 
     /// Copies an upload of another node into a new upload of this node.
-    async fn copy(&self, from: &Elsewhere) -> Result<UploadId, StoreError> {
+    async fn copy(&self, from: &RemoteUpload) -> Result<UploadId, StoreError> {
         let UploadStatus { repository, subject, hint, .. } = from.status.clone();
-        let copy = self.own.begin(NewUpload { repository, subject, hint, resumable: true }).await?;
+        let copy = self.local.begin(NewUpload { repository, subject, hint, resumable: true }).await?;
         let copied = async {
-            let mut writer = self.own.append(&copy, Some(0)).await?;
+            let mut writer = self.local.append(&copy, Some(0)).await?;
             let (mut stream, size) = from.read().await?;
             let mut received = 0;
             while received < size {
-                let left = usize::try_from(size - received).unwrap_or(usize::MAX).min(PIECE_BYTES_MAX);
-                let mut piece = BytesMut::with_capacity(left);
-                let mut limited = (&mut stream).take(left as u64);
+                let piece_max = usize::try_from(size - received).unwrap_or(usize::MAX).min(PIECE_BYTES_MAX);
+                let mut piece = BytesMut::with_capacity(piece_max);
+                let mut limited = (&mut stream).take(piece_max as u64);
                 let read = timeout(&*from.clock, STALL_MAX, limited.read_buf(&mut piece)).await;
                 if read.map_err(stalled)?? == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
@@ -128,35 +128,38 @@ impl SharedUploads {
             Ok(_) => Ok(copy),
             Err(error) => {
                 // If cancelling fails, the copy expires later.
-                let _ = self.own.cancel(&copy).await;
+                let _ = self.local.cancel(&copy).await;
                 Err(error)
             }
         }
     }
 }
 
-impl Elsewhere {
-    async fn ask(&self, request: UploadRequest) -> Result<(UploadResponse, Box<dyn Connection>), StoreError> {
-        let asked = async {
+impl RemoteUpload {
+    async fn send_request(
+        &self,
+        request: UploadRequest,
+    ) -> Result<(UploadResponse, Box<dyn Connection>), StoreError> {
+        let exchange = async {
             let mut stream = self.holder.connect().await?;
             message::send(&mut stream, &request).await?;
             Ok::<_, io::Error>((message::receive(&mut stream).await?, stream))
         };
-        match timeout(&*self.clock, ANSWER_MAX, asked).await.map_err(stalled)?? {
+        match timeout(&*self.clock, ANSWER_MAX, exchange).await.map_err(stalled)?? {
             (UploadResponse::UploadFailed(problem), _) => Err(problem.into()),
             answered => Ok(answered),
         }
     }
 
     async fn read(&self) -> Result<(Box<dyn Connection>, u64), StoreError> {
-        match self.ask(UploadRequest::Read { id: self.status.id.to_string() }).await? {
+        match self.send_request(UploadRequest::Read { id: self.status.id.to_string() }).await? {
             (UploadResponse::Blob { size: Some(size) }, stream) => Ok((stream, size)),
             _ => Err(StoreError::UploadUnknown),
         }
     }
 
     async fn write(&self, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
-        match self.ask(UploadRequest::Write { id: self.status.id.to_string(), at }).await? {
+        match self.send_request(UploadRequest::Write { id: self.status.id.to_string(), at }).await? {
             (UploadResponse::Done, stream) => {
                 Ok(Box::new(RemoteWriter { clock: self.clock.clone(), stream }))
             }
@@ -165,7 +168,7 @@ impl Elsewhere {
     }
 
     async fn cancel(&self) -> Result<(), StoreError> {
-        self.ask(UploadRequest::Cancel { id: self.status.id.to_string() }).await.map(drop)
+        self.send_request(UploadRequest::Cancel { id: self.status.id.to_string() }).await.map(drop)
     }
 }
 
@@ -219,88 +222,88 @@ impl UploadWriter for RemoteWriter {
 #[async_trait]
 impl BlobStore for SharedUploads {
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError> {
-        self.own.open(digest).await
+        self.local.open(digest).await
     }
 
     fn is_open(&self, digest: &Digest) -> bool {
-        self.own.is_open(digest)
+        self.local.is_open(digest)
     }
 
     fn is_on_disk(&self) -> bool {
-        self.own.is_on_disk()
+        self.local.is_on_disk()
     }
 
     async fn list_buckets(&self, first: u8) -> Result<HashMap<Digest, u64>, StoreError> {
-        self.own.list_buckets(first).await
+        self.local.list_buckets(first).await
     }
 
     fn sharing(&self, digest: &Digest) -> crate::Sharing {
-        self.own.sharing(digest)
+        self.local.sharing(digest)
     }
 
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
-        self.own.chain_list(digest).await
+        self.local.chain_list(digest).await
     }
 
     async fn begin(&self, upload: NewUpload) -> Result<UploadId, StoreError> {
-        self.own.begin(upload).await
+        self.local.begin(upload).await
     }
 
     async fn upload(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
-        match self.own.upload(id).await {
+        match self.local.upload(id).await {
             Err(StoreError::UploadUnknown) => Ok(self.find(id).await?.status),
-            known => known,
+            result => result,
         }
     }
 
     async fn uploads(&self) -> Result<Vec<UploadStatus>, StoreError> {
-        self.own.uploads().await
+        self.local.uploads().await
     }
 
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
-        match self.own.append(id, at).await {
+        match self.local.append(id, at).await {
             Err(StoreError::UploadUnknown) => self.find(id).await?.write(at).await,
-            known => known,
+            result => result,
         }
     }
 
     async fn open_upload(&self, id: &UploadId) -> Result<Option<Arc<dyn BlobRead>>, StoreError> {
-        self.own.open_upload(id).await
+        self.local.open_upload(id).await
     }
 
     async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError> {
-        self.own.read_upload(id, offset, max).await
+        self.local.read_upload(id, offset, max).await
     }
 
     async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError> {
-        self.own.upload_digest(id, algorithm).await
+        self.local.upload_digest(id, algorithm).await
     }
 
     async fn partial_chain_list(&self, id: &UploadId, size: u64) -> Result<Option<ChainList>, StoreError> {
-        self.own.partial_chain_list(id, size).await
+        self.local.partial_chain_list(id, size).await
     }
 
     async fn seal(&self, id: &UploadId, digest: &Digest) -> Result<u64, StoreError> {
-        match self.own.seal(id, digest).await {
+        match self.local.seal(id, digest).await {
             Err(StoreError::UploadUnknown) => {}
-            known => return known,
+            result => return result,
         }
         let copy = self.copy(&self.find(id).await?).await?;
-        let sealed = self.own.seal(&copy, digest).await;
+        let sealed = self.local.seal(&copy, digest).await;
         if sealed.is_ok() {
             self.copies.lock().insert(id.clone(), copy);
         } else {
             // If cancelling fails, the copy expires later.
-            let _ = self.own.cancel(&copy).await;
+            let _ = self.local.cancel(&copy).await;
         }
         sealed
     }
 
     async fn publish(&self, id: &UploadId, digest: &Digest) -> Result<(), StoreError> {
-        let Some(copy) = self.copies.lock().remove(id) else { return self.own.publish(id, digest).await };
-        self.own.publish(&copy, digest).await?;
-        if let Ok(elsewhere) = self.find(id).await
-            && let Err(error) = elsewhere.cancel().await
+        let Some(copy) = self.copies.lock().remove(id) else { return self.local.publish(id, digest).await };
+        self.local.publish(&copy, digest).await?;
+        if let Ok(remote) = self.find(id).await
+            && let Err(error) = remote.cancel().await
         {
             tracing::debug!(%id, %error, "cannot delete an upload that moved to this node from the other member; it will expire");
         }
@@ -308,38 +311,38 @@ impl BlobStore for SharedUploads {
     }
 
     async fn store(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError> {
-        self.own.store(digest, bytes).await
+        self.local.store(digest, bytes).await
     }
 
     async fn take_over(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
-        self.own.take_over(digest).await
+        self.local.take_over(digest).await
     }
 
     fn takes_verified(&self, size: u64) -> bool {
-        self.own.takes_verified(size)
+        self.local.takes_verified(size)
     }
 
     async fn take_verified(&self, digest: &Digest, file: VerifiedFile) -> Result<bool, StoreError> {
-        self.own.take_verified(digest, file).await
+        self.local.take_verified(digest, file).await
     }
 
     async fn settle(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
-        self.own.settle(digest).await
+        self.local.settle(digest).await
     }
 
     async fn scrub(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError> {
-        self.own.scrub(digest, rate).await
+        self.local.scrub(digest, rate).await
     }
 
     async fn delete(&self, digests: &[Digest]) -> Result<u64, StoreError> {
-        self.own.delete(digests).await
+        self.local.delete(digests).await
     }
 
     async fn cancel(&self, id: &UploadId) -> Result<(), StoreError> {
         self.copies.lock().retain(|_, copy| copy != id);
-        match self.own.cancel(id).await {
+        match self.local.cancel(id).await {
             Err(StoreError::UploadUnknown) => self.find(id).await?.cancel().await,
-            known => known,
+            result => result,
         }
     }
 }

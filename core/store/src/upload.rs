@@ -41,9 +41,9 @@ impl FromStr for UploadId {
     type Err = UploadIdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let digits =
+        let is_valid =
             text.len() == ID_BYTES * 2 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        if digits { Ok(Self(text.into())) } else { Err(UploadIdError) }
+        if is_valid { Ok(Self(text.into())) } else { Err(UploadIdError) }
     }
 }
 

@@ -12,7 +12,7 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use bytes::Bytes;
 use dockless_runtime::{Entropy, async_trait};
 
-use super::part;
+use super::read_part;
 use crate::blob::{Blob, BlobRead};
 use crate::error::StoreError;
 
@@ -104,7 +104,8 @@ impl BlobRead for Encrypting {
             None => (self.salt.clone(), offset as usize),
             Some(offset) => {
                 let number = offset / SEALED_BYTES;
-                let mut chunk = part(&self.plain, number * CHUNK_BYTES, CHUNK_BYTES, None).await?.to_vec();
+                let mut chunk =
+                    read_part(&self.plain, number * CHUNK_BYTES, CHUNK_BYTES, None).await?.to_vec();
                 let Cipher { key, .. } = &self.cipher;
                 key.seal_in_place_append_tag(self.cipher.nonce(number), Aad::empty(), &mut chunk)
                     .map_err(|_| StoreError::Io("cannot encrypt the snapshot".to_owned()))?;
@@ -140,8 +141,8 @@ mod tests {
                 store.store(&digest, plain.clone()).await.unwrap();
                 let blob = key.encrypt(&*runtime.entropy, store.open(&digest).await.unwrap().unwrap());
                 // The parts of an upload need not end at chunk boundaries.
-                let first = part(&blob, 0, 1_000, None).await.unwrap();
-                [first, part(&blob, 1_000, blob.size, None).await.unwrap()].concat()
+                let first = read_part(&blob, 0, 1_000, None).await.unwrap();
+                [first, read_part(&blob, 1_000, blob.size, None).await.unwrap()].concat()
             });
             assert_eq!(decrypt(&key, &encrypted).as_deref(), Some(&plain[..]));
             assert_eq!(decrypt(&other, &encrypted), None);

@@ -44,7 +44,7 @@ fn outage() -> StoreError {
     StoreError::Unavailable("the bucket with the blobs does not answer: try again later".to_owned())
 }
 
-fn silent() -> StoreError {
+fn no_answer() -> StoreError {
     StoreError::Io(format!("the bucket: no answer within {CHECK_MAX:?}"))
 }
 
@@ -76,14 +76,16 @@ impl BucketStore {
         node: &str,
         is_known: bool,
     ) -> Result<(), StoreError> {
-        let mut listed = probe.list(Some(&self.inside.deleted()));
+        let mut listed = probe.list(Some(&self.access.deleted()));
         let answer = async { listed.try_next().await.map_err(failed) };
         // A bucket that is being left must answer now, because it gets no periodic check later.
         if !is_known || self.leaving {
             answer.await?;
             return self.prepare(node).await;
         }
-        match timeout(&*self.inside.runtime.clock, CHECK_MAX, answer).await.unwrap_or_else(|_| Err(silent()))
+        match timeout(&*self.access.runtime.clock, CHECK_MAX, answer)
+            .await
+            .unwrap_or_else(|_| Err(no_answer()))
         {
             Ok(_) => self.prepare(node).await,
             Err(error) if settings::is_refusal(&error) => Err(error),
@@ -103,20 +105,20 @@ impl BucketStore {
     }
 
     async fn prepare(&self, node: &str) -> Result<(), StoreError> {
-        let inside = &self.inside;
+        let access = &self.access;
         if self.shared.is_none() {
             // Remove the copies of deleted blobs that were kept for the readers of an earlier run.
-            let left: Vec<_> =
-                inside.bucket.list(Some(&inside.deleted())).try_collect().await.map_err(failed)?;
-            inside.claim().await?;
-            for object in left {
-                inside.remove(&object.location).await?;
+            let copies: Vec<_> =
+                access.bucket.list(Some(&access.deleted())).try_collect().await.map_err(failed)?;
+            access.claim().await?;
+            for object in copies {
+                access.remove(&object.location).await?;
             }
         }
         if !self.leaving {
-            inside.try_out(node).await?;
+            access.write_test_blob(node).await?;
         }
-        let Some(shared) = &self.shared else { return inside.check_owner().await };
+        let Some(shared) = &self.shared else { return access.check_owner().await };
         match shared.start(self.leaving).await {
             // Start despite the full disk, so that the node can make room. It keeps its current id.
             Err(StoreError::DiskFull) => Ok(()),
@@ -139,24 +141,24 @@ impl BucketStore {
                 self.answer_probe(name).await?;
                 match &self.shared {
                     Some(shared) => shared.check().await?,
-                    None => self
-                        .inside
-                        .other_owner()
-                        .await?
-                        .map_or(Ok(()), |why| Err(BucketFault::Foreign(why)))?,
+                    None => {
+                        if let Some(why) = self.access.other_owner().await? {
+                            return Err(BucketFault::Foreign(why));
+                        }
+                    }
                 }
                 if self.has_failed_write.load(Ordering::Relaxed) {
-                    let place = Path::from(format!("{}/check", self.inside.prefix));
-                    self.inside.put(&place, Bytes::new()).await?;
+                    let place = Path::from(format!("{}/check", self.access.prefix));
+                    self.access.put(&place, Bytes::new()).await?;
                     self.has_failed_write.store(false, Ordering::Relaxed);
                     // Ignore a failure: a bucket that refuses only deletions still accepts pushes.
-                    let _left_behind = self.inside.remove(&place).await;
+                    let _left_behind = self.access.remove(&place).await;
                 }
                 Ok(())
             };
-            let checked = timeout(&*self.inside.runtime.clock, CHECK_MAX, checks).await;
+            let checked = timeout(&*self.access.runtime.clock, CHECK_MAX, checks).await;
             self.outage.is_on.send_replace(checked.is_err() || self.outage.unprepared.lock().is_some());
-            checked.map_err(|_| silent())?
+            checked.map_err(|_| no_answer())?
         })
     }
 }

@@ -99,12 +99,13 @@ impl Inventory {
     /// # Errors
     /// [`StoreError::Unavailable`]: the prefix for new blobs belongs to another registry.
     pub fn restrict_to(&mut self, node: &str, is_member: bool, view: &View) -> Result<(), StoreError> {
-        let is_others =
+        let is_of_other_node =
             |prefix: &Prefix| prefix.marker.split_whitespace().next().is_some_and(|id| id != node);
         for prefix in self.prefixes.iter().filter(|prefix| prefix.is_current) {
-            let is_refused = match prefix.is_shared {
-                true => is_foreign(view, &prefix.marker, (!is_member).then_some(node))?,
-                false => is_others(prefix),
+            let is_refused = if prefix.is_shared {
+                is_foreign(view, &prefix.marker, (!is_member).then_some(node))?
+            } else {
+                is_of_other_node(prefix)
             };
             if is_refused {
                 return Err(StoreError::Unavailable(format!(
@@ -115,7 +116,7 @@ impl Inventory {
                 )));
             }
         }
-        self.prefixes.retain(|prefix| prefix.is_shared || !is_others(prefix));
+        self.prefixes.retain(|prefix| prefix.is_shared || !is_of_other_node(prefix));
         Ok(())
     }
 
@@ -129,7 +130,8 @@ impl Inventory {
         let first = if digest.algorithm() == Algorithm::Sha256 { digest.bytes().next() } else { None };
         let Some(first) = first else { return Ok(None) };
         if self.listed != Some(first) {
-            (self.listed, self.folder) = (None, Folder::new());
+            self.listed = None;
+            self.folder = Folder::new();
             for prefix in &self.prefixes {
                 for (digest, mut objects) in list_folder(&*prefix.bucket, &prefix.path, first).await? {
                     objects.retain(|object| object.generation.is_some() == prefix.is_shared);

@@ -16,7 +16,7 @@ use object_store::path::Path;
 
 use super::encryption::MetadataKey;
 use super::owner::Owner;
-use super::{BucketStore, Inside, failed, of_ledger};
+use super::{BucketAccess, BucketStore, failed, of_ledger};
 use crate::blob::Blob;
 use crate::error::StoreError;
 use crate::filesystem::UploadReader;
@@ -75,7 +75,7 @@ pub(super) async fn list(bucket: &dyn ObjectStore, prefix: &Path) -> Result<Vec<
     let folder = Path::from(format!("{prefix}/metadata"));
     let objects: Vec<_> = bucket.list(Some(&folder)).try_collect().await.map_err(failed)?;
     let mut saved: Vec<_> =
-        objects.into_iter().filter_map(|one| Saved::parse(one.location, one.size)).collect();
+        objects.into_iter().filter_map(|object| Saved::parse(object.location, object.size)).collect();
     saved.sort();
     Ok(saved)
 }
@@ -111,8 +111,8 @@ impl BucketStore {
         job: &'a Job,
     ) -> BoxFuture<'a, Result<u64, StoreError>> {
         Box::pin(async move {
-            let inside = &self.inside;
-            let saved = list(&*inside.bucket, &inside.prefix).await?;
+            let access = &self.access;
+            let saved = list(&*access.bucket, &access.prefix).await?;
             let view = ledger.view().map_err(of_ledger)?.for_job(job);
             let index = view.index();
             let is_empty = view.repositories(None, 1).map_err(of_ledger)?.is_empty();
@@ -134,12 +134,14 @@ impl BucketStore {
                 return Err(StoreError::Io(format!(
                     "the snapshots are encrypted, but `storage.metadata_key_file` is not set: set it on every member, \
                      or delete those in `{}/metadata/` to go on without encryption",
-                    inside.prefix
+                    access.prefix
                 )));
             }
-            let runtime = &inside.runtime;
-            let time_ms = inside.runtime.clock.unix_ms();
-            let room =
+
+            // Write the snapshot to the disk.
+            let runtime = &access.runtime;
+            let time_ms = access.runtime.clock.unix_ms();
+            let allocation =
                 runtime.budget.allocate(Priority::Push, newest.as_ref().map_or(0, |last| last.size)).await?;
             let disk = runtime.disk.clone();
             let scratch = scratch.to_owned();
@@ -154,11 +156,13 @@ impl BucketStore {
                 Ok((file.stat()?.size, file))
             };
             let (size, file) = runtime.blocking("write a snapshot", write).await??;
-            drop(room);
+            drop(allocation);
+
+            // Upload it.
             let number = newest.map_or(1, |newest| newest.number + 1);
             let place = Path::from(format!(
                 "{}/metadata/{number:010}-{time_ms}-{writer}-{index}{SUFFIX}{}",
-                inside.prefix,
+                access.prefix,
                 if options.key.is_some() { ENCRYPTED } else { "" }
             ));
             // Check the owner again: writing can take minutes, in which another node may have taken over.
@@ -167,12 +171,15 @@ impl BucketStore {
             if let Some(key) = &options.key {
                 content = key.encrypt(&*runtime.entropy, content);
             }
-            inside.upload(&place, &content, &mut None).await?;
+            access.upload(&place, &content, &mut None).await?;
             let new = Saved { number, index, time_ms, writer, size, place };
-            let (exposed, kept): (Vec<_>, Vec<_>) =
+
+            // Delete the expired snapshots and, once encryption is on, all unencrypted ones.
+            let (unencrypted, mut kept): (Vec<_>, Vec<_>) =
                 saved.into_iter().partition(|old| options.key.is_some() && !old.is_encrypted());
-            for old in expired(kept.into_iter().chain([new]).collect()).into_iter().chain(exposed) {
-                inside.remove(&old.place).await?;
+            kept.push(new);
+            for old in expired(kept).into_iter().chain(unencrypted) {
+                access.remove(&old.place).await?;
             }
             Ok(index)
         })
@@ -181,14 +188,14 @@ impl BucketStore {
     /// The id under which this node owns the prefix now.
     async fn writer(&self) -> Result<String, StoreError> {
         if let Some(shared) = &self.shared {
-            return shared.own(Duration::ZERO).await;
+            return shared.confirm_ownership(Duration::ZERO).await;
         }
-        self.inside.check_owner().await?;
-        Ok(self.inside.owner.as_ref().and_then(Owner::run).unwrap_or_default().to_owned())
+        self.access.check_owner().await?;
+        Ok(self.access.owner.as_ref().and_then(Owner::run).unwrap_or_default().to_owned())
     }
 }
 
-impl Inside {
+impl BucketAccess {
     /// Deletes all snapshots. Called once the blobs that they refer to have left the bucket.
     pub(super) async fn remove_saved(&self) -> Result<(), StoreError> {
         for saved in list(&*self.bucket, &self.prefix).await? {
@@ -208,7 +215,8 @@ mod tests {
         let name = |number: u64| format!("metadata/{number:010}-{}-writer-9{SUFFIX}", number * DAY_MS / 4);
         let saved: Vec<_> = (0..40).filter_map(|number| Saved::parse(name(number).into(), 1)).collect();
         let expired = expired(saved.clone());
-        let kept: Vec<_> = saved.iter().filter(|one| !expired.contains(one)).map(|one| one.number).collect();
+        let kept: Vec<_> =
+            saved.iter().filter(|object| !expired.contains(object)).map(|object| object.number).collect();
         assert_eq!(kept, [15, 19, 23, 27, 31, 35, 37, 38, 39]);
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dockless_oci::digest::Digest;
 use object_store::path::Path;
 
-use super::{Inside, unsteady};
+use super::{BucketAccess, inconsistent_reads};
 use crate::chain::{ChainList, piece_bytes};
 use crate::error::StoreError;
 
@@ -16,7 +16,7 @@ pub(super) type Pieces = Arc<[Option<Bytes>]>;
 
 /// What all readers of a blob share.
 pub(super) struct Object {
-    pub(super) inside: Arc<Inside>,
+    pub(super) access: Arc<BucketAccess>,
     pub(super) digest: Digest,
     pub(super) size: u64,
     /// `None` for a blob of one piece, whose digest verifies it.
@@ -36,40 +36,44 @@ impl Object {
         let (second_bytes, second) = self.fetch_once(range).await?;
         let length = piece_bytes(self.size) as usize;
         let responses = first_bytes.chunks(length).zip(second_bytes.chunks(length));
-        let pieces =
-            first.iter().zip(second.iter()).map(|(one, other)| one.clone().or_else(|| other.clone()));
-        let confirmed = pieces.zip(responses).map(|(piece, (one, other))| {
-            if piece.is_none() && one != other { Err(unsteady(&self.digest)) } else { Ok(piece) }
-        });
-        confirmed.collect()
+        let mut pieces = Vec::with_capacity(first.len());
+        for (index, (first_response, second_response)) in responses.enumerate() {
+            let intact = first[index].clone().or_else(|| second[index].clone());
+            if intact.is_none() && first_response != second_response {
+                return Err(inconsistent_reads(&self.digest));
+            }
+            pieces.push(intact);
+        }
+        Ok(pieces.into())
     }
 
     async fn fetch_once(self: &Arc<Self>, range: Range<u64>) -> Result<(Bytes, Pieces), StoreError> {
-        let place = self.copy.get().cloned().unwrap_or_else(|| self.inside.blob(&self.digest));
-        let bytes = match (self.inside.range(&place, range.clone()).await, self.copy.get()) {
-            (Err(_), Some(copy)) if *copy != place => self.inside.range(copy, range.clone()).await,
+        let place = self.copy.get().cloned().unwrap_or_else(|| self.access.blob(&self.digest));
+        // If the blob was deleted during the request, its copy has the bytes.
+        let bytes = match (self.access.range(&place, range.clone()).await, self.copy.get()) {
+            (Err(_), Some(copy)) if *copy != place => self.access.range(copy, range.clone()).await,
             (fetched, _) => fetched,
         }?;
         let object = self.clone();
         let response = bytes.clone();
         let verify = move || object.verify(range.start, &response);
-        Ok((bytes, self.inside.runtime.blocking("verify pieces", verify).await?))
+        Ok((bytes, self.access.runtime.blocking("verify pieces", verify).await?))
     }
 
     fn verify(&self, offset: u64, bytes: &Bytes) -> Pieces {
         let length = piece_bytes(self.size);
         let pieces = bytes.chunks(length as usize).zip((offset / length) as usize..);
-        let is_right = |piece: &[u8], index| match &self.list {
+        let is_intact = |piece: &[u8], index| match &self.list {
             Some(list) => list.accepts(&self.digest, index, piece),
             None => Digest::sha256(piece) == self.digest,
         };
-        pieces.map(|(piece, index)| is_right(piece, index).then(|| bytes.slice_ref(piece))).collect()
+        pieces.map(|(piece, index)| is_intact(piece, index).then(|| bytes.slice_ref(piece))).collect()
     }
 
     /// Quarantines the blob because a piece is damaged, and returns the error for its reader.
     pub(super) async fn damaged(&self) -> StoreError {
         if self.copy.get().is_none() {
-            self.inside.put_aside(&self.digest).await;
+            self.access.quarantine(&self.digest).await;
         }
         StoreError::Damaged(self.digest.clone())
     }
@@ -78,10 +82,10 @@ impl Object {
 impl Drop for Object {
     fn drop(&mut self) {
         let Some(place) = self.copy.take() else { return };
-        let inside = self.inside.clone();
-        self.inside.runtime.spawn("remove a deleted blob", async move {
+        let access = self.access.clone();
+        self.access.runtime.spawn("remove a deleted blob", async move {
             // If this fails, the next start removes it.
-            if let Err(error) = inside.remove(&place).await {
+            if let Err(error) = access.remove(&place).await {
                 tracing::debug!(%error, "cannot remove a deleted blob from the bucket yet");
             }
         });

@@ -6,7 +6,7 @@ use dockless_runtime::entropy::hex_id;
 use futures_util::TryStreamExt as _;
 use object_store::path::Path;
 
-use super::{BucketStore, Inside, failed};
+use super::{BucketAccess, BucketStore, failed};
 use crate::error::StoreError;
 
 /// The last word of the marker of a node that has saved everything and stopped.
@@ -50,16 +50,16 @@ impl BucketStore {
     /// # Errors
     /// [`StoreError::Io`]; [`StoreError::Unavailable`] if the prefix is no longer this node's.
     pub async fn leave_to_successor(&self) -> Result<(), StoreError> {
-        let inside = &self.inside;
-        let Some(marker) = inside.owner.as_ref().and_then(|owner| owner.marker.as_deref()) else {
+        let access = &self.access;
+        let Some(marker) = access.owner.as_ref().and_then(|owner| owner.marker.as_deref()) else {
             return Ok(());
         };
-        inside.check_owner().await?;
-        inside.put(&inside.marker(), format!("{} {STOPPED}\n", marker.trim_end()).into()).await
+        access.check_owner().await?;
+        access.put(&access.marker(), format!("{} {STOPPED}\n", marker.trim_end()).into()).await
     }
 }
 
-impl Inside {
+impl BucketAccess {
     pub(super) fn marker(&self) -> Path {
         marker_in(&self.prefix)
     }
@@ -94,10 +94,10 @@ impl Inside {
         if text.split_whitespace().next() == Some(&owner.node) {
             return Ok(Some(text));
         }
-        Err(refused(self.taken()))
+        Err(refused(self.foreign_prefix_message()))
     }
 
-    fn taken(&self) -> String {
+    fn foreign_prefix_message(&self) -> String {
         format!(
             "another node keeps its blobs below `{}/`: give each node its own `prefix`, or the members of a cluster one \
              `shared_prefix`. If that node is gone for good, run `dockless restore --from-bucket`, or delete the object \
@@ -108,7 +108,7 @@ impl Inside {
     }
 
     /// Claims the prefix. Not every service has conditional writes, so the loser of a race is stopped by
-    /// [`Inside::check_owner`].
+    /// [`BucketAccess::check_owner`].
     pub(super) async fn claim(&self) -> Result<(), StoreError> {
         let Some(owner) = &self.owner else { return Ok(()) };
         self.read_marker(owner).await?;
@@ -120,7 +120,10 @@ impl Inside {
 
     /// Fails if the prefix is no longer this node's. Storing or deleting a blob succeeds only if this check does.
     pub(super) async fn check_owner(&self) -> Result<(), StoreError> {
-        self.other_owner().await?.map_or(Ok(()), |why| Err(refused(why)))
+        match self.other_owner().await? {
+            Some(why) => Err(refused(why)),
+            None => Ok(()),
+        }
     }
 
     /// Why the prefix is no longer this node's; `None` if it still is.
@@ -128,9 +131,10 @@ impl Inside {
         let Some(owner) = &self.owner else { return Ok(None) };
         let marker = self.marker_text().await?;
         if marker.as_ref().is_some_and(|text| text.split_whitespace().next() != Some(&owner.node)) {
-            return Ok(Some(self.taken()));
+            return Ok(Some(self.foreign_prefix_message()));
         }
-        Ok((owner.marker.is_some() && marker != owner.marker).then(|| {
+        let was_replaced = owner.marker.is_some() && marker != owner.marker;
+        Ok(was_replaced.then(|| {
             format!(
                 "the object `{}` was deleted, or replaced by a copy of this node: give each node its own `prefix`, \
                  then restart this one",
@@ -143,8 +147,8 @@ impl Inside {
     pub(super) async fn release_if_empty(&self) -> Result<(), StoreError> {
         let Some(owner) = self.owner.as_ref().filter(|owner| owner.marker.is_none()) else { return Ok(()) };
         let blobs = Path::from(format!("{}/blobs/sha256", self.prefix));
-        let left = self.bucket.list_with_delimiter(Some(&blobs)).await.map_err(failed)?;
-        if left.common_prefixes.is_empty() && self.read_marker(owner).await?.is_some() {
+        let remaining = self.bucket.list_with_delimiter(Some(&blobs)).await.map_err(failed)?;
+        if remaining.common_prefixes.is_empty() && self.read_marker(owner).await?.is_some() {
             self.remove_saved().await?;
             self.remove(&self.marker()).await?;
         }

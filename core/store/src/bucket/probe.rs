@@ -28,8 +28,8 @@ impl BucketStore {
     /// Answers a waiting recovery with `name`, the machine on which this node runs. A node that only reads in the
     /// shared prefix of another registry, such as a removed member, stays silent.
     pub(super) async fn answer_probe(&self, name: &str) -> Result<(), StoreError> {
-        let place = place_in(&self.inside.prefix);
-        if self.inside.text(&place).await?.as_deref() != Some(REQUEST) {
+        let place = place_in(&self.access.prefix);
+        if self.access.text(&place).await?.as_deref() != Some(REQUEST) {
             return Ok(());
         }
         if let Some(shared) = &self.shared
@@ -37,7 +37,7 @@ impl BucketStore {
         {
             return Ok(());
         }
-        self.inside.put(&place, format!("{name}\n").into()).await
+        self.access.put(&place, format!("{name}\n").into()).await
     }
 }
 

@@ -70,7 +70,7 @@ impl Reader {
     fn start(&self, range: Range<u64>, permit: Option<OwnedSemaphorePermit>) -> Span {
         let (mut sender, receiver) = oneshot::channel();
         let fetching = self.object.clone().fetch(range.clone());
-        self.object.inside.runtime.spawn("read from the bucket", async move {
+        self.object.access.runtime.spawn("read from the bucket", async move {
             tokio::select! {
                 fetched = fetching => drop(sender.send(fetched)),
                 () = sender.closed() => {}
@@ -83,7 +83,7 @@ impl Reader {
     fn request(&self, offset: u64) -> (u64, Fetch) {
         let size = self.object.size;
         let piece = piece_bytes(self.object.size);
-        let budget = &self.object.inside.read_ahead;
+        let budget = &self.object.access.read_ahead;
         let find = |spans: &[Span], at: u64| spans.iter().position(|span| span.range.contains(&at));
         let mut state = self.state.lock();
         let State { spans, window, announced, streak } = &mut *state;
@@ -99,15 +99,21 @@ impl Reader {
             }
             _ => 0,
         };
-        let first = offset - offset % piece;
+        let piece_start = offset - offset % piece;
         let end = end.min(size).next_multiple_of(piece).min(size);
-        let mut at = first;
+
+        // Start a request for each span of the window that has none.
+        let mut at = piece_start;
         for position in 0..*window {
             if let Some(index) = find(spans, at) {
                 at = spans[index].range.end;
                 continue;
             }
-            if at >= end || (position >= WINDOW_MIN && budget.available_permits() <= SPANS_RESERVED) {
+            if at >= end {
+                break;
+            }
+            let may_use_reserve = position < WINDOW_MIN;
+            if !may_use_reserve && budget.available_permits() <= SPANS_RESERVED {
                 break;
             }
             let Ok(permit) = budget.clone().try_acquire_owned() else { break };
@@ -115,23 +121,29 @@ impl Reader {
             at = range.end;
             spans.push(self.start(range, Some(permit)));
         }
+
+        // Without read-ahead, fetch only the piece with the offset.
         let index = find(spans, offset).unwrap_or_else(|| {
-            spans.push(self.start(first..size.min(first + piece), None));
+            spans.push(self.start(piece_start..size.min(piece_start + piece), None));
             spans.len() - 1
         });
         (spans[index].range.start, spans[index].fetch.clone())
     }
 
-    /// Takes bytes from the span that begins at `first`; `None` if their piece is damaged.
-    fn take(&self, first: u64, pieces: &Pieces, offset: u64, max: usize) -> Option<Bytes> {
+    /// Takes bytes from the span that begins at `span_start`; `None` if their piece is damaged.
+    fn take(&self, span_start: u64, pieces: &Pieces, offset: u64, max: usize) -> Option<Bytes> {
         let length = piece_bytes(self.object.size);
-        let piece = pieces[((offset - first) / length) as usize].as_ref()?;
+        let piece = pieces[((offset - span_start) / length) as usize].as_ref()?;
         let from = (offset % length) as usize;
         let bytes = piece.slice(from..piece.len().min(from + max));
         let end = offset + bytes.len() as u64;
         let mut state = self.state.lock();
         state.streak = if state.streak.end == offset { state.streak.start..end } else { offset..end };
-        state.spans.iter_mut().for_each(|span| span.is_consumed |= span.range.end == end);
+        for span in &mut state.spans {
+            if span.range.end == end {
+                span.is_consumed = true;
+            }
+        }
         Some(bytes)
     }
 }
@@ -143,16 +155,18 @@ impl BlobRead for Reader {
     }
 
     async fn signed_url(&self) -> Option<String> {
-        let Object { inside, digest, .. } = &*self.object;
-        inside.sign(digest).await.unwrap_or_else(|error| {
+        let Object { access, digest, .. } = &*self.object;
+        access.sign(digest).await.unwrap_or_else(|error| {
             tracing::warn!(%digest, %error, "cannot sign the address of a blob; this node sends it instead");
             None
         })
     }
 
     fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
-        let (first, fetch) = self.request(offset);
-        self.take(first, &fetch.now_or_never()?.ok()?.ok()?, offset, max).map(Ok)
+        let (span_start, fetch) = self.request(offset);
+        // An unfinished or failed request is left to `read`.
+        let Some(Ok(Ok(pieces))) = fetch.now_or_never() else { return None };
+        self.take(span_start, &pieces, offset, max).map(Ok)
     }
 
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
@@ -163,11 +177,11 @@ impl BlobRead for Reader {
             let mut state = self.state.lock();
             state.window = WINDOW_MAX.min(2 * state.window);
         }
-        let (first, fetch) = self.request(offset);
+        let (span_start, fetch) = self.request(offset);
         let fetched = fetch.await.unwrap_or_else(|_| Err(StoreError::Io("the node is stopping".into())));
         // A failure is not kept, so that the next read asks again.
         let pieces = fetched.inspect_err(|_| self.state.lock().spans.clear())?;
-        match self.take(first, &pieces, offset, max) {
+        match self.take(span_start, &pieces, offset, max) {
             Some(bytes) => Ok(bytes),
             None => Err(self.object.damaged().await),
         }

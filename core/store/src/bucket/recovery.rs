@@ -226,9 +226,10 @@ async fn correct_row(
     if row.is_some_and(|row| row.is_stored && found.contains(&row.generation)) {
         return Ok(());
     }
-    let mut changes = Vec::from_iter(
-        row.map(|row| SharedChange::Discard { digest: digest.clone(), generation: row.generation }),
-    );
+    let mut changes = Vec::new();
+    if let Some(row) = row {
+        changes.push(SharedChange::Discard { digest: digest.clone(), generation: row.generation });
+    }
     if let Some(&generation) = found.first() {
         changes.push(SharedChange::Claim { digest: digest.clone(), size, generation, replaces: None });
         changes.push(SharedChange::Confirm { digest: digest.clone(), generation, keeps_claim: false });
@@ -254,24 +255,27 @@ async fn compare(
     let mut recovered = Recovered { saved_ms: saved.time_ms, ..Recovered::default() };
     let list = |first: u8| list_folder(bucket, prefix, first, is_shared).boxed();
     let mut folders = stream::iter((0..=u8::MAX).map(list).collect::<Vec<_>>()).buffered(FOLDERS_AT_ONCE);
-    let mut first = 0;
+    // The first byte of the digests in `folder`.
+    let mut folder_byte = 0;
     let mut folder = folders.try_next().await?.unwrap_or_default();
     // Reset the swarm membership: the node's swarm key was lost with the disk.
     let mut corrections = vec![Command::SetMember { member: None }];
     // Blobs that were pushed after the snapshot are recorded as orphans. In a shared prefix, the sweep finds them
     // instead.
-    let unknown = |folder: Folder| {
+    let orphans_in = |folder: Folder| {
         let folder = if is_shared { Folder::new() } else { folder };
         folder.into_keys().map(|digest| Command::ExpectBlob { digest })
     };
     let mut page = view.blobs(None, PAGE).map_err(of_ledger)?;
     while let Some((last, _)) = page.last().cloned() {
         for (digest, size) in page {
-            while digest.algorithm() == Algorithm::Sha256 && digest.bytes().next() > Some(first) {
+            // Advance to the folder of this digest. What remains in a passed folder is unknown to the ledger.
+            while digest.algorithm() == Algorithm::Sha256 && digest.bytes().next() > Some(folder_byte) {
                 let next = folders.try_next().await?.unwrap_or_default();
-                corrections.extend(unknown(std::mem::replace(&mut folder, next)));
+                corrections.extend(orphans_in(folder));
+                folder = next;
                 submit(ledger, &mut corrections).await?;
-                first += 1;
+                folder_byte += 1;
             }
             let found = folder.remove(&digest);
             if is_shared {
@@ -284,13 +288,16 @@ async fn compare(
                 recovered.bytes += size;
             } else {
                 recovered.missing_blobs += 1;
-                recovered.missing.extend((recovered.missing.len() < NAMED_MAX).then_some(digest));
+                if recovered.missing.len() < NAMED_MAX {
+                    recovered.missing.push(digest);
+                }
             }
         }
         page = view.blobs(Some(&last), PAGE).map_err(of_ledger)?;
     }
+    // The ledger has no blobs in the remaining folders.
     loop {
-        corrections.extend(unknown(folder));
+        corrections.extend(orphans_in(folder));
         submit(ledger, &mut corrections).await?;
         let Some(next) = folders.try_next().await? else { return Ok(recovered) };
         folder = next;
@@ -299,8 +306,8 @@ async fn compare(
 
 async fn submit(ledger: &dyn Ledger, commands: &mut Vec<Command>) -> Result<(), StoreError> {
     while !commands.is_empty() {
-        let some = commands.split_off(commands.len().saturating_sub(PAGE));
-        try_join_all(some.into_iter().map(|command| ledger.submit(command))).await.map_err(of_ledger)?;
+        let batch = commands.split_off(commands.len().saturating_sub(PAGE));
+        try_join_all(batch.into_iter().map(|command| ledger.submit(command))).await.map_err(of_ledger)?;
     }
     Ok(())
 }

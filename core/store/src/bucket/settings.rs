@@ -126,13 +126,14 @@ impl BucketSettings {
     /// Names the cause of an error that the service reports at the start.
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
         let StoreError::Io(text) = &error else { return error };
-        let has = |codes: &[&str]| codes.iter().any(|code| text.contains(code));
         let Self { endpoint, bucket, .. } = self;
-        if matches!(self.service, Service::S3 { login: S3Login::Machine { .. }, .. }) && !has(&[endpoint]) {
+        let uses_machine_role = matches!(self.service, Service::S3 { login: S3Login::Machine { .. }, .. });
+        // An error that does not name the endpoint comes from the credential service.
+        if uses_machine_role && !text.contains(endpoint.as_str()) {
             StoreError::Io(format!(
                 "no access key for `{bucket}` is configured, and the machine's role cannot be used: {text}"
             ))
-        } else if has(&MISSING) {
+        } else if MISSING.iter().any(|code| text.contains(code)) {
             StoreError::Io(format!("`{bucket}` does not exist at {endpoint}"))
         } else if is_refusal(&error) {
             let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 pub use self::ownership::forget_cluster;
 pub(super) use self::ownership::is_foreign;
 
-use super::{Inside, encode_list, failed, of_ledger};
+use super::{BucketAccess, encode_list, failed, of_ledger};
 use crate::blob::Blob;
 use crate::chain::piece_bytes;
 use crate::error::StoreError;
@@ -38,7 +38,7 @@ const OWNED_FOR_PUSHES: Duration = Duration::from_secs(5);
 
 /// One member's access to the shared prefix.
 pub(super) struct Shared {
-    inside: Arc<Inside>,
+    access: Arc<BucketAccess>,
     ledger: Arc<dyn Ledger>,
     /// The id of the data directory.
     node: String,
@@ -61,9 +61,9 @@ impl Generation {
     /// Gives up a damaged generation. Afterwards its objects may be deleted.
     pub(super) async fn discard(&self, digest: &Digest) -> Result<(), StoreError> {
         let shared = &self.shared;
-        shared.own(Duration::ZERO).await?;
+        shared.confirm_ownership(Duration::ZERO).await?;
         shared.change(SharedChange::Discard { digest: digest.clone(), generation: self.number }).await?;
-        shared.own(Duration::ZERO).await.map(drop)
+        shared.confirm_ownership(Duration::ZERO).await.map(drop)
     }
 }
 
@@ -74,8 +74,8 @@ pub(super) fn parse_name(place: &Path) -> Option<(Digest, u64)> {
 }
 
 impl Shared {
-    pub(super) fn new(inside: Arc<Inside>, ledger: Arc<dyn Ledger>, node: &str) -> Arc<Self> {
-        Arc::new(Self { inside, ledger, node: node.to_owned(), confirmed: Mutex::default() })
+    pub(super) fn new(access: Arc<BucketAccess>, ledger: Arc<dyn Ledger>, node: &str) -> Arc<Self> {
+        Arc::new(Self { access, ledger, node: node.to_owned(), confirmed: Mutex::default() })
     }
 
     fn view(&self) -> Result<View, StoreError> {
@@ -91,10 +91,10 @@ impl Shared {
         Ok(self.ledger.submit(Command::ChangeShared(change)).await.map_err(of_ledger)?.outcome.is_ok())
     }
 
-    /// An `Inside` that addresses the objects of one generation.
-    fn at(self: &Arc<Self>, number: u64) -> Arc<Inside> {
-        let Inside { runtime, disk, bucket, prefix, signer, read_ahead, .. } = &*self.inside;
-        Arc::new(Inside {
+    /// A `BucketAccess` that addresses the objects of one generation.
+    fn access_to(self: &Arc<Self>, number: u64) -> Arc<BucketAccess> {
+        let BucketAccess { runtime, disk, bucket, prefix, signer, read_ahead, .. } = &*self.access;
+        Arc::new(BucketAccess {
             runtime: runtime.clone(),
             disk: disk.clone(),
             bucket: bucket.clone(),
@@ -117,9 +117,9 @@ impl Shared {
         Ok(self.row(digest)?.filter(|row| row.is_stored).map(|row| row.generation))
     }
 
-    /// An `Inside` that addresses the object that the ledger records for a blob.
-    pub(super) fn stored(self: &Arc<Self>, digest: &Digest) -> Result<Option<Arc<Inside>>, StoreError> {
-        Ok(self.generation(digest)?.map(|generation| self.at(generation)))
+    /// A `BucketAccess` that addresses the object that the ledger records for a blob.
+    pub(super) fn stored(self: &Arc<Self>, digest: &Digest) -> Result<Option<Arc<BucketAccess>>, StoreError> {
+        Ok(self.generation(digest)?.map(|generation| self.access_to(generation)))
     }
 
     /// Makes sure that the bucket has a blob and that the ledger records it. If the blob `is_pushed`, it stays claimed,
@@ -130,7 +130,7 @@ impl Shared {
         blob: &Blob,
         is_pushed: bool,
     ) -> Result<(), StoreError> {
-        self.own(OWNED_FOR_PUSHES).await?;
+        self.confirm_ownership(OWNED_FOR_PUSHES).await?;
         if !is_pushed
             && let Some(stored) = self.stored(digest)?
             && stored.size(digest).await? == Some(blob.size)
@@ -140,22 +140,22 @@ impl Shared {
         let mut replaces = None;
         for _ in 0..TRIES_MAX {
             let mut random = [0; 8];
-            self.inside.runtime.entropy.fill(&mut random);
+            self.access.runtime.entropy.fill(&mut random);
             let size = blob.size;
             let generation = u64::from_le_bytes(random);
             self.change(SharedChange::Claim { digest: digest.clone(), size, generation, replaces }).await?;
             let Some(SharedBlob { generation, is_stored, .. }) = self.row(digest)? else { continue };
-            let inside = self.at(generation);
+            let access = self.access_to(generation);
             if is_stored {
-                if inside.size(digest).await? == Some(size) {
+                if access.size(digest).await? == Some(size) {
                     return Ok(());
                 }
                 // Upload under a new generation: whoever deleted the object may repeat the delete request.
                 replaces = Some(generation);
                 continue;
             }
-            if let Some(list) = inside.send(digest, blob).await? {
-                inside.put(&inside.chain(digest), encode_list(&list)).await?;
+            if let Some(list) = access.send(digest, blob).await? {
+                access.put(&access.chain(digest), encode_list(&list)).await?;
             }
             let confirm =
                 SharedChange::Confirm { digest: digest.clone(), generation, keeps_claim: is_pushed };
@@ -186,13 +186,13 @@ impl Shared {
         if let Some(row) = self.row(digest)? {
             return Ok(vec![(digest.clone(), row)]);
         }
-        let name = self.inside.blob(digest);
+        let name = self.access.blob(digest);
         let mut rows = Vec::new();
-        let mut listed = self.inside.bucket.list_with_offset(name.parent().as_ref(), &name);
+        let mut listed = self.access.bucket.list_with_offset(name.parent().as_ref(), &name);
         while let Some(object) = listed.try_next().await.map_err(failed)? {
-            let is_its = object.location.as_ref().starts_with(name.as_ref());
+            let is_of_this_blob = object.location.as_ref().starts_with(name.as_ref());
             let Some((_, generation)) = parse_name(&object.location) else { break };
-            if !is_its {
+            if !is_of_this_blob {
                 break;
             }
             let row = SharedBlob { generation, size: object.size, is_stored: false, claimed_ms: 0 };
@@ -227,7 +227,7 @@ impl Shared {
         if objects.is_empty() {
             return Ok(Vec::new());
         }
-        self.own(OWNED_FOR_PUSHES).await?;
+        self.confirm_ownership(OWNED_FOR_PUSHES).await?;
         self.change(SharedChange::Retire { objects: objects.clone(), claimed_until_ms }).await?;
         // This node has applied the command, and with it every claim that came before.
         let is_gone = |(digest, generation): &(Digest, u64)| -> Result<bool, StoreError> {
@@ -235,20 +235,20 @@ impl Shared {
         };
         let is_gone: Vec<bool> = objects.iter().map(is_gone).collect::<Result<_, _>>()?;
         // Check the owner last: this node may have left its cluster meanwhile, and then only its own ledger has agreed.
-        self.own(Duration::ZERO).await?;
+        self.confirm_ownership(Duration::ZERO).await?;
         Ok(is_gone)
     }
 
     /// The objects of a generation of a blob with `size` bytes.
     fn places(self: &Arc<Self>, digest: &Digest, generation: u64, size: u64) -> Vec<Path> {
-        let inside = self.at(generation);
-        let chain = (size > piece_bytes(size)).then(|| inside.chain(digest));
-        std::iter::once(inside.blob(digest)).chain(chain).collect()
+        let access = self.access_to(generation);
+        let chain = (size > piece_bytes(size)).then(|| access.chain(digest));
+        std::iter::once(access.blob(digest)).chain(chain).collect()
     }
 
     /// Deletes objects concurrently. After an error, the next deletion or the sweep finds the rest.
     async fn remove_all(&self, places: Vec<Path>) -> Result<(), StoreError> {
-        let removing: Vec<_> = places.iter().map(|place| self.inside.remove(place).boxed()).collect();
+        let removing: Vec<_> = places.iter().map(|place| self.access.remove(place).boxed()).collect();
         stream::iter(removing).buffer_unordered(DELETED_AT_ONCE).try_collect().await
     }
 }

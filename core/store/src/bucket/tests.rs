@@ -53,7 +53,7 @@ async fn a_published_blob_is_in_the_bucket_and_not_on_the_disk() {
     let digest = Digest::sha256(&bytes);
     push(&*scene.store, &bytes, &digest).await.unwrap();
     assert!(scene.disk.open(&digest).await.unwrap().is_none());
-    let place = scene.store.inside.blob(&digest);
+    let place = scene.store.access.blob(&digest);
     assert_eq!(scene.bucket.get(&place).await.unwrap().bytes().await.unwrap(), bytes);
 }
 
@@ -65,7 +65,7 @@ async fn damage_in_the_bucket_is_never_served_and_is_repaired_by_a_push() {
     push(&*scene.store, &bytes, &digest).await.unwrap();
     let mut damaged = bytes.to_vec();
     damaged[600_000] ^= 1;
-    let place = scene.store.inside.blob(&digest);
+    let place = scene.store.access.blob(&digest);
     scene.bucket.put(&place, damaged.into()).await.unwrap();
     let blob = scene.store.open(&digest).await.unwrap().unwrap();
     assert_eq!(read(&blob, 0, 1000, 1000).await.unwrap(), bytes[..1000]);
@@ -82,7 +82,7 @@ async fn a_missing_or_damaged_chain_list_is_made_again() {
     let bytes = content(3, 900_000);
     let digest = Digest::sha256(&bytes);
     push(&*scene.store, &bytes, &digest).await.unwrap();
-    let place = scene.store.inside.chain(&digest);
+    let place = scene.store.access.chain(&digest);
     let right = scene.bucket.get(&place).await.unwrap().bytes().await.unwrap();
     let mut wrong = right.to_vec();
     wrong[40] ^= 1;
@@ -160,9 +160,9 @@ async fn a_bucket_that_two_sections_describe_is_refused() {
             BucketStore::over(Runtime::real(), scene.disk.clone(), scene.bucket.clone(), "node", true);
         BucketStore::over(Runtime::real(), before, bucket.clone(), prefix, false)
     };
-    assert_eq!(over(&scene.bucket, "other").inside.try_out("a").await, Ok(()));
-    assert_eq!(over(&Arc::new(InMemory::new()), "node").inside.try_out("a").await, Ok(()));
-    let refused = over(&scene.bucket, "node").inside.try_out("a").await.unwrap_err();
+    assert_eq!(over(&scene.bucket, "other").access.write_test_blob("a").await, Ok(()));
+    assert_eq!(over(&Arc::new(InMemory::new()), "node").access.write_test_blob("a").await, Ok(()));
+    let refused = over(&scene.bucket, "node").access.write_test_blob("a").await.unwrap_err();
     assert!(refused.to_string().contains("same place"));
     assert!(scene.bucket.list(None).try_collect::<Vec<_>>().await.unwrap().is_empty());
 }
@@ -172,7 +172,7 @@ async fn claiming(scene: &Scene, node: &str, leaving: bool) -> Result<BucketStor
     let runtime = Runtime::real();
     let owner = Some(Owner::new(&runtime, node, leaving));
     let store = BucketStore::new(runtime, scene.disk.clone(), scene.bucket.clone(), "node", leaving, owner);
-    store.inside.claim().await.map(|()| store)
+    store.access.claim().await.map(|()| store)
 }
 
 #[tokio::test]
@@ -208,18 +208,18 @@ async fn read_ahead_follows_the_announced_range_and_the_budget() {
     let scene = scene().await;
     let bytes = content(9, 9 << 20);
     let digest = Digest::sha256(&bytes);
-    let inside = &scene.store.inside;
-    inside.put(&inside.blob(&digest), bytes.clone()).await.unwrap();
+    let access = &scene.store.access;
+    access.put(&access.blob(&digest), bytes.clone()).await.unwrap();
     for (announced, spans) in [(None, 0), (Some(0..1 << 20), 1), (Some(0..9 << 20), 3)] {
         let blob = scene.store.open(&digest).await.unwrap().unwrap();
         if let Some(range) = announced {
             blob.will_read(range);
         }
         assert_eq!(blob.read(0, 10).await.unwrap(), bytes[..10]);
-        assert_eq!(SPANS_MAX - inside.read_ahead.available_permits(), spans);
+        assert_eq!(SPANS_MAX - access.read_ahead.available_permits(), spans);
         assert!(read(&blob, 0, 9 << 20, 100_000).await.unwrap() == bytes);
     }
-    let _all = inside.read_ahead.try_acquire_many(SPANS_MAX as u32).expect("closed readers hold nothing");
+    let _all = access.read_ahead.try_acquire_many(SPANS_MAX as u32).expect("closed readers hold nothing");
     let blob = scene.store.open(&digest).await.unwrap().unwrap();
     assert!(read(&blob, 0, 9 << 20, 100_000).await.unwrap() == bytes);
 }

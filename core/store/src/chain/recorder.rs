@@ -30,7 +30,7 @@ impl ChainRecorder {
         if self.length.is_multiple_of(self.interval) {
             self.states.push(state);
         }
-        self.thin(piece_bytes(self.length));
+        self.widen_interval(piece_bytes(self.length));
         debug_assert_eq!(self.states.len() as u64, self.length / self.interval, "one state a border held");
     }
 
@@ -39,7 +39,7 @@ impl ChainRecorder {
         if size / PIECE_BYTES_MIN != self.borders() {
             return None;
         }
-        self.thin(piece_bytes(size));
+        self.widen_interval(piece_bytes(size));
         // The state at the very end is the digest and not part of the list.
         let pieces = usize::try_from(size.div_ceil(piece_bytes(size))).ok()?;
         self.states.truncate(pieces.saturating_sub(1));
@@ -47,14 +47,14 @@ impl ChainRecorder {
     }
 
     /// The partial list of a blob that will have `size` bytes. `size` must be at least the number of bytes so far.
-    pub(crate) fn beginning(mut self, size: u64) -> ChainList {
-        self.thin(piece_bytes(size));
+    pub(crate) fn partial_list(mut self, size: u64) -> ChainList {
+        self.widen_interval(piece_bytes(size));
         self.states.truncate(usize::try_from(size.saturating_sub(1) / self.interval).unwrap_or(usize::MAX));
         ChainList::partial(size, self.states)
     }
 
     /// Keeps only the states at multiples of `interval`, if that is longer than the current interval.
-    fn thin(&mut self, interval: u64) {
+    fn widen_interval(&mut self, interval: u64) {
         if interval <= self.interval {
             return;
         }

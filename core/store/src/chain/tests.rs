@@ -54,13 +54,13 @@ fn the_list_of_a_known_blob_has_not_changed() {
     let digest = Digest::sha256(&bytes);
     assert_eq!(digest.hex(), "f101963580e7deb59f09073f328223c0f1311e93fddc2b4b1c6b6037590dd5a1");
     for (index, piece) in bytes.chunks(256 * 1024).enumerate() {
-        let mut hash = list.before(index);
+        let mut hash = list.state_before(index);
         hash.update(piece);
-        assert!(list.holds(index, &hash, &digest), "piece {index}");
-        let mut hash = list.before(index);
+        assert!(list.matches_state_after(index, &hash, &digest), "piece {index}");
+        let mut hash = list.state_before(index);
         hash.update(&piece[1..]);
         hash.update(&piece[..1]);
-        assert!(!list.holds(index, &hash, &digest), "piece {index} turned round");
+        assert!(!list.matches_state_after(index, &hash, &digest), "piece {index} turned round");
     }
 }
 
@@ -128,9 +128,9 @@ proptest! {
         if let Some(list) = progress.chain() {
             let digest = Digest::sha256(&bytes);
             for (index, piece) in bytes.chunks(256 * 1024).enumerate() {
-                let mut hash = list.before(index);
+                let mut hash = list.state_before(index);
                 hash.update(piece);
-                prop_assert!(list.holds(index, &hash, &digest));
+                prop_assert!(list.matches_state_after(index, &hash, &digest));
             }
         }
     }

@@ -34,11 +34,11 @@ impl FilesystemStore {
     /// Deletes a blob and returns the freed bytes. Current readers can finish. Not durable:
     /// after a power failure the blob may be back, undamaged.
     pub async fn remove(&self, digest: &Digest) -> Result<u64, StoreError> {
-        let alone = self.files.lock(digest).await;
+        let digest_lock = self.files.lock(digest).await;
         let files = self.files.clone();
         let digest = digest.clone();
         let job = move || {
-            let _alone = alone;
+            let _digest_lock = digest_lock;
             files.remove(&digest)
         };
         Ok(self.context.runtime.blocking("remove a blob", job).await??)

@@ -25,12 +25,12 @@ impl FilesystemStore {
     /// files.
     pub(super) async fn store_bytes(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError> {
         let id = UploadId::random(&*self.context.runtime.entropy);
-        let alone = self.files.lock(digest).await;
+        let digest_lock = self.files.lock(digest).await;
         let files = self.files.clone();
         let shards = self.shards.clone();
         let digest = digest.clone();
         let job = move || {
-            let _alone = alone;
+            let _digest_lock = digest_lock;
             let mut progress = RunningHashes::new(Some(digest.algorithm()));
             progress.update(&bytes, |_| {});
             let computed = progress.digest(digest.algorithm()).ok_or(StoreError::NotSealed)?;
@@ -60,12 +60,12 @@ impl FilesystemStore {
         let hashed =
             self.context.runtime.blocking("hash a file", move || hash(&context, &expected)).await??;
         let Some((found, list)) = hashed else { return Ok(None) };
-        let alone = self.files.lock(digest).await;
+        let digest_lock = self.files.lock(digest).await;
         let files = self.files.clone();
         let shards = self.shards.clone();
         let digest = digest.clone();
         let job = move || {
-            let _alone = alone;
+            let _digest_lock = digest_lock;
             let context = files.context();
             let disk = context.disk();
             let path = context.layout.incoming(&digest);
@@ -89,23 +89,23 @@ impl FilesystemStore {
             return Ok(false);
         }
         let id = UploadId::random(&*self.context.runtime.entropy);
-        let waiting = self.context.layout.incoming_files().join(id.as_str());
+        let incoming_path = self.context.layout.incoming_files().join(id.as_str());
         let context = self.context.clone();
-        let to = waiting.clone();
-        let fetch = move || fetch(&context, &path, &to, identity);
-        if !self.context.runtime.blocking("fetch a verified file", fetch).await?? {
+        let to = incoming_path.clone();
+        let move_file = move || move_if_unchanged(&context, &path, &to, identity);
+        if !self.context.runtime.blocking("fetch a verified file", move_file).await?? {
             return Ok(false);
         }
-        let alone = self.files.lock(digest).await;
+        let digest_lock = self.files.lock(digest).await;
         let files = self.files.clone();
         let shards = self.shards.clone();
         let digest = digest.clone();
         let job = move || {
-            let _alone = alone;
-            let published = publish(&files, &shards, &waiting, &digest, Some(list));
+            let _digest_lock = digest_lock;
+            let published = publish(&files, &shards, &incoming_path, &digest, Some(list));
             if published.is_err() {
                 // Remove the temporary file, which may be renamed already. If this fails, the next start removes it.
-                let _ = files.context().disk().remove(&waiting);
+                let _ = files.context().disk().remove(&incoming_path);
             }
             published.map(|()| true)
         };
@@ -115,7 +115,7 @@ impl FilesystemStore {
 
 /// Syncs and moves a file that still has its `identity`; `false` if it cannot be taken. The old name is durably gone before
 /// the file becomes a blob: whoever opened it by that name again would write to the blob.
-fn fetch(context: &Context, from: &Path, to: &Path, identity: Stat) -> io::Result<bool> {
+fn move_if_unchanged(context: &Context, from: &Path, to: &Path, identity: Stat) -> io::Result<bool> {
     let disk = context.disk();
     let file = match disk.open(from, OpenMode::ReadWrite) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),

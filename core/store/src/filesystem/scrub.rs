@@ -35,8 +35,8 @@ impl FilesystemStore {
             let step = read_step(file.clone(), hasher, offset, length);
             match self.context.runtime.blocking("check a blob", step).await? {
                 Ok(next) => hasher = next,
-                Err(error) if error.kind() == io::ErrorKind::InvalidData || is_medium(&error) => {
-                    return self.damaged(digest, before, &error.to_string()).await;
+                Err(error) if error.kind() == io::ErrorKind::InvalidData || is_lost_data(&error) => {
+                    return self.quarantine_damaged(digest, before, &error.to_string()).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -47,17 +47,22 @@ impl FilesystemStore {
         if hasher.finish() == *digest {
             return Ok(Some(before.size));
         }
-        self.damaged(digest, before, "its content does not match its digest").await
+        self.quarantine_damaged(digest, before, "its content does not match its digest").await
     }
 
     /// Moves the file to quarantine, unless a push replaced it meanwhile.
-    async fn damaged(&self, digest: &Digest, found: Stat, why: &str) -> Result<Option<u64>, StoreError> {
+    async fn quarantine_damaged(
+        &self,
+        digest: &Digest,
+        found: Stat,
+        why: &str,
+    ) -> Result<Option<u64>, StoreError> {
         tracing::warn!(%digest, why, "a blob failed verification");
-        let alone = self.files.lock(digest).await;
+        let digest_lock = self.files.lock(digest).await;
         let files = self.files.clone();
         let damaged = digest.clone();
         let put_aside = move || {
-            let _alone = alone;
+            let _digest_lock = digest_lock;
             files.quarantine(&damaged, found)?;
             // Without a sync, the damaged file could be back after a power failure.
             let context = files.context();
@@ -84,7 +89,7 @@ fn read_step(
 }
 
 /// Whether the disk cannot read the file, or the file has become shorter.
-fn is_medium(error: &io::Error) -> bool {
+fn is_lost_data(error: &io::Error) -> bool {
     /// `EIO` on Linux.
     const EIO: i32 = 5;
     error.raw_os_error() == Some(EIO) || error.kind() == io::ErrorKind::UnexpectedEof

@@ -16,26 +16,26 @@ use crate::upload::{UploadId, UploadWriter};
 /// How long the client of another node may pause. That node closes the connection when the client is gone.
 const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// Answers a request with the store `own`. Without a store, the upload is reported as unknown.
+/// Answers a request with the store `local`. Without a store, the upload is reported as unknown.
 ///
 /// # Errors
 /// The connection cannot be used any more.
 pub async fn serve(
-    own: Option<&dyn BlobStore>,
+    local: Option<&dyn BlobStore>,
     clock: &dyn Clock,
     stream: &mut impl Connection,
     request: UploadRequest,
 ) -> io::Result<()> {
-    let Some((own, id)) = own.zip(request.id()) else {
+    let Some((local, id)) = local.zip(request.id()) else {
         return refuse(stream, StoreError::UploadUnknown).await;
     };
     match request {
-        UploadRequest::Write { at, .. } => match own.append(&id, at).await {
+        UploadRequest::Write { at, .. } => match local.append(&id, at).await {
             Ok(writer) => receive(writer, clock, stream).await,
             Err(error) => refuse(stream, error).await,
         },
-        UploadRequest::Read { .. } => send(own, &id, clock, stream).await,
-        UploadRequest::Cancel { .. } => match own.cancel(&id).await {
+        UploadRequest::Read { .. } => send(local, &id, clock, stream).await,
+        UploadRequest::Cancel { .. } => match local.cancel(&id).await {
             Ok(()) => message::send(stream, &UploadResponse::Done).await,
             Err(error) => refuse(stream, error).await,
         },
@@ -75,18 +75,18 @@ async fn receive(
 
 /// Sends the bytes of an upload. The node that finishes the upload verifies them.
 async fn send(
-    own: &dyn BlobStore,
+    local: &dyn BlobStore,
     id: &UploadId,
     clock: &dyn Clock,
     stream: &mut impl Connection,
 ) -> io::Result<()> {
-    let size = own.upload(id).await.ok().map(|status| status.offset);
+    let size = local.upload(id).await.ok().map(|status| status.offset);
     message::send(stream, &UploadResponse::Blob { size }).await?;
     let mut sent = 0;
     let size = size.unwrap_or(0);
     while sent < size {
         let max = usize::try_from(size - sent).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
-        let piece = own.read_upload(id, sent, max).await.map_err(io::Error::other)?;
+        let piece = local.read_upload(id, sent, max).await.map_err(io::Error::other)?;
         if piece.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -44,16 +44,16 @@ impl Shared {
             return Ok(());
         }
         // The first pass checks that every blob is stored elsewhere. Only the second pass discards rows.
-        for is_checked in [false, true] {
+        for is_second_pass in [false, true] {
             let mut page = view.blobs(None, PAGE).map_err(of_ledger)?;
             while let Some((last, _)) = page.last().cloned() {
                 let mut discarding = Vec::new();
                 for (digest, _) in page {
                     let Some(row) = view.shared_blob(&digest).map_err(of_ledger)? else { continue };
-                    if is_checked {
+                    if is_second_pass {
                         discarding
                             .push(self.change(SharedChange::Discard { digest, generation: row.generation }));
-                    } else if self.inside.disk.open(&digest).await?.is_none() {
+                    } else if self.access.disk.open(&digest).await?.is_none() {
                         return Err(refused(format!(
                             "{digest} is still only in the former bucket: configure that one again, and run `dockless \
                              storage move` with `storage.driver = \"filesystem\"` on every member"

@@ -61,11 +61,11 @@ impl Ownership {
     }
 
     /// A row that matches no marker.
-    fn of_nothing() -> Self {
+    fn disowned() -> Self {
         Self { id: "none".to_owned(), node: Some(String::new()), previous: None }
     }
 
-    fn fits(&self, marker: &str) -> bool {
+    fn matches_marker(&self, marker: &str) -> bool {
         self.id == marker || self.previous.as_deref() == Some(marker)
     }
 }
@@ -79,7 +79,7 @@ impl Ownership {
 pub async fn forget_cluster(ledger: &dyn Ledger) -> Result<(), LedgerError> {
     let row = Ownership::read(&ledger.view()?)?;
     match row.filter(|row| row.node.is_none()) {
-        Some(row) => Ownership::replace(ledger, Some(&row), &Ownership::of_nothing()).await,
+        Some(row) => Ownership::replace(ledger, Some(&row), &Ownership::disowned()).await,
         None => Ok(()),
     }
 }
@@ -90,21 +90,26 @@ pub(in crate::bucket) fn is_foreign(
     marker: &str,
     node: Option<&str>,
 ) -> Result<bool, StoreError> {
-    let is_own = |row: Ownership| row.fits(marker) && (node.is_none() || row.node.as_deref() == node);
-    Ok(!marker.is_empty() && !Ownership::read(view).map_err(of_ledger)?.is_some_and(is_own))
+    if marker.is_empty() {
+        return Ok(false);
+    }
+    let Some(row) = Ownership::read(view).map_err(of_ledger)? else { return Ok(true) };
+    let is_of_other_node = node.is_some() && row.node.as_deref() != node;
+    Ok(!row.matches_marker(marker) || is_of_other_node)
 }
 
 impl Shared {
-    /// Fails if the prefix belongs to another registry. Unlike [`Shared::own`], it changes nothing and needs no quorum.
+    /// Fails if the prefix belongs to another registry. Unlike [`Shared::confirm_ownership`], it changes nothing and
+    /// needs no quorum.
     pub(in crate::bucket) async fn refuse_foreign(&self) -> Result<(), StoreError> {
         let marker = self.marker().await?;
-        if is_foreign(&self.view()?, &marker, self.holder().as_deref())? {
+        if is_foreign(&self.view()?, &marker, self.single_node_id().as_deref())? {
             return Err(refused(self.refusal(self.ownership()?.as_ref())));
         }
         Ok(())
     }
 
-    /// Fails if [`Shared::own`] would, as far as that can be known without a change.
+    /// Fails if [`Shared::confirm_ownership`] would, as far as that can be known without a change.
     pub(in crate::bucket) async fn check(self: &Arc<Self>) -> Result<(), BucketFault> {
         let marker = self.marker().await?;
         // Report nothing while this member is behind: it may not know the current id.
@@ -112,22 +117,23 @@ impl Shared {
             return Ok(());
         }
         let row = self.ownership()?;
-        let is_unmarked = marker.is_empty() && row.as_ref().is_some_and(|row| !row.fits(""));
-        if !is_unmarked && !is_foreign(&self.view()?, &marker, self.holder().as_deref())? {
+        let is_unmarked = marker.is_empty() && row.as_ref().is_some_and(|row| !row.matches_marker(""));
+        if !is_unmarked && !is_foreign(&self.view()?, &marker, self.single_node_id().as_deref())? {
             return Ok(());
         }
         let why = self.refusal(row.as_ref());
         let blobs = self.view()?.blobs(None, SAMPLE_BLOBS).map_err(of_ledger)?;
         let stored = blobs.iter().find_map(|(digest, _)| Some((digest, self.stored(digest).ok()??)));
         Err(match stored {
-            Some((digest, inside)) if inside.size(digest).await?.is_none() => BucketFault::WrongPrefix(why),
+            Some((digest, access)) if access.size(digest).await?.is_none() => BucketFault::WrongPrefix(why),
             _ => BucketFault::Foreign(why),
         })
     }
 
     /// Records that this member of a cluster no longer uses the prefix.
     pub(in crate::bucket) async fn note_leaving(&self) -> Result<(), StoreError> {
-        let Some(row) = self.ownership()?.filter(|row| row.node.is_none() && self.holder().is_none()) else {
+        let Some(row) = self.ownership()?.filter(|row| row.node.is_none() && self.single_node_id().is_none())
+        else {
             return Ok(());
         };
         if self.left_id()?.as_ref() != Some(&row.id) && self.marker().await? == row.id {
@@ -141,41 +147,41 @@ impl Shared {
     }
 
     /// What [`Ownership::node`] must be for this node.
-    fn holder(&self) -> Option<String> {
+    fn single_node_id(&self) -> Option<String> {
         (!self.ledger.is_replicated()).then(|| self.node.clone())
     }
 
     /// The text of the marker; empty if there is no marker.
     async fn marker(&self) -> Result<String, StoreError> {
-        Ok(self.inside.marker_text().await?.unwrap_or_default().trim().to_owned())
+        Ok(self.access.marker_text().await?.unwrap_or_default().trim().to_owned())
     }
 
-    /// Records a new id, which the next [`Shared::own`] writes over `marker`.
+    /// Records a new id, which the next [`Shared::confirm_ownership`] writes over `marker`.
     async fn renew_id(&self, before: Option<&Ownership>, marker: String) -> Result<(), StoreError> {
-        let id = format!("shared{}", hex_id(&*self.inside.runtime.entropy, 16));
-        let after = Ownership { id, node: self.holder(), previous: Some(marker) };
+        let id = format!("shared{}", hex_id(&*self.access.runtime.entropy, 16));
+        let after = Ownership { id, node: self.single_node_id(), previous: Some(marker) };
         Ownership::replace(&*self.ledger, before, &after).await.map_err(of_ledger)
     }
 
     /// Lets a single node that has used the prefix continue under a new id, or take it over if the marker was deleted.
     pub(in crate::bucket) async fn start(&self, is_leaving: bool) -> Result<(), StoreError> {
-        let Some(node) = self.holder() else { return Ok(()) };
+        let Some(node) = self.single_node_id() else { return Ok(()) };
         let Some(row) = self.ownership()? else { return Ok(()) };
         let marker = self.marker().await?;
         let is_own = row.node == Some(node);
-        if !is_leaving && (marker.is_empty() || (is_own && row.fits(&marker))) {
+        let has_own_marker = is_own && row.matches_marker(&marker);
+        let may_continue = marker.is_empty() || has_own_marker;
+        if !is_leaving && may_continue {
             if marker.is_empty() {
                 // Postpone the sweep: a restored ledger does not know the newest objects, and they must stay until the
                 // operator had time to notice.
-                self.inside.remove(&self.sweep_marker()).await?;
+                self.access.remove(&self.sweep_marker()).await?;
             }
             self.renew_id(Some(&row), marker).await?;
-            return self.own(Duration::ZERO).await.map(drop);
+            return self.confirm_ownership(Duration::ZERO).await.map(drop);
         }
         if !is_own {
-            Ownership::replace(&*self.ledger, Some(&row), &Ownership::of_nothing())
-                .await
-                .map_err(of_ledger)?;
+            Ownership::replace(&*self.ledger, Some(&row), &Ownership::disowned()).await.map_err(of_ledger)?;
         }
         if !is_leaving {
             tracing::warn!("{}", self.refusal(Some(&row)));
@@ -186,13 +192,16 @@ impl Shared {
     /// Transfers the prefix from a node to the cluster that it has created, before that node can leave again. Also
     /// claims a new prefix after the cluster has left one, or else records that this prefix is still in use.
     pub(in crate::bucket) async fn follow_membership(&self) -> Result<(), StoreError> {
-        let is_due =
-            |row: Ownership| row != Ownership::of_nothing() && (row.node.is_some() || row.previous.is_some());
-        if self.holder().is_none()
-            && self.ledger.check().is_ok()
-            && (self.ownership()?.is_some_and(is_due) || self.left_id()?.is_some())
-        {
-            self.own(Duration::ZERO).await?;
+        let is_current_member = self.single_node_id().is_none() && self.ledger.check().is_ok();
+        if !is_current_member {
+            return Ok(());
+        }
+        let is_transfer_due = self.ownership()?.is_some_and(|row| {
+            let is_unfinished = row.node.is_some() || row.previous.is_some();
+            is_unfinished && row != Ownership::disowned()
+        });
+        if is_transfer_due || self.left_id()?.is_some() {
+            self.confirm_ownership(Duration::ZERO).await?;
             self.set_left_id(None).await?;
         }
         Ok(())
@@ -200,12 +209,12 @@ impl Shared {
 
     /// Confirms that this ledger owns the prefix, and returns its id. A confirmation younger than `age_max` is reused.
     /// Claims a prefix that was never used.
-    pub(in crate::bucket) async fn own(&self, age_max: Duration) -> Result<String, StoreError> {
-        let clock = &self.inside.runtime.clock;
+    pub(in crate::bucket) async fn confirm_ownership(&self, age_max: Duration) -> Result<String, StoreError> {
+        let clock = &self.access.runtime.clock;
         let confirmed = self.confirmed.lock().clone();
         if let Some((id, at)) = confirmed
             && clock.monotonic().saturating_sub(at) < age_max
-            && self.ownership()?.is_some_and(|row| row.id == id && row.node == self.holder())
+            && self.ownership()?.is_some_and(|row| row.id == id && row.node == self.single_node_id())
         {
             return Ok(id);
         }
@@ -214,19 +223,23 @@ impl Shared {
             let asked_at = clock.monotonic();
             let marker = self.marker().await?;
             let row = self.ownership()?;
-            let holder = self.holder();
+            let single_node_id = self.single_node_id();
             match &row {
+                // Nobody has used the prefix.
                 None if marker.is_empty() && self.is_unused().await? => self.renew_id(None, marker).await?,
                 // The cluster takes over from the node that created it.
-                Some(row) if row.fits(&marker) && holder.is_none() && row.node.is_some() => {
+                Some(row)
+                    if row.matches_marker(&marker) && single_node_id.is_none() && row.node.is_some() =>
+                {
                     self.renew_id(Some(row), marker).await?;
                 }
-                Some(row) if row.fits(&marker) && row.node == holder => {
+                // The prefix belongs to this ledger. If the id is new, it still has to be written into the marker.
+                Some(row) if row.matches_marker(&marker) && row.node == single_node_id => {
                     if row.previous.is_none() {
                         *self.confirmed.lock() = Some((row.id.clone(), asked_at));
                         return Ok(row.id.clone());
                     }
-                    self.inside.put(&self.inside.marker(), format!("{}\n", row.id).into()).await?;
+                    self.access.put(&self.access.marker(), format!("{}\n", row.id).into()).await?;
                     let done = Ownership { previous: None, ..row.clone() };
                     match Ownership::replace(&*self.ledger, Some(row), &done).await {
                         // Succeed anyway: the marker has the id, and garbage collection must be able to make room.
@@ -234,9 +247,10 @@ impl Shared {
                         replaced => replaced.map_err(of_ledger)?,
                     }
                 }
+                // The cluster has left its former prefix, and begins in this unused one.
                 Some(row)
                     if marker.is_empty()
-                        && holder.is_none()
+                        && single_node_id.is_none()
                         && self.left_id()?.as_ref() == Some(&row.id)
                         && self.is_unused().await? =>
                 {
@@ -257,8 +271,8 @@ impl Shared {
 
     /// Whether no registry has blobs or metadata here.
     async fn is_unused(&self) -> Result<bool, StoreError> {
-        let bucket = &self.inside.bucket;
-        let prefix = &self.inside.prefix;
+        let bucket = &self.access.bucket;
+        let prefix = &self.access.prefix;
         let mut blobs = bucket.list(Some(&Path::from(format!("{prefix}/blobs/sha256"))));
         // Ignore objects without a generation: a member that starts writes one to test its key.
         while let Some(object) = blobs.try_next().await.map_err(failed)? {
@@ -270,10 +284,10 @@ impl Shared {
     }
 
     fn refusal(&self, row: Option<&Ownership>) -> String {
-        let prefix = &self.inside.prefix;
-        let marker = self.inside.marker();
+        let prefix = &self.access.prefix;
+        let marker = self.access.marker();
         let fix = match row {
-            Some(Ownership { id, node: None, .. }) if self.holder().is_none() => format!(
+            Some(Ownership { id, node: None, .. }) if self.single_node_id().is_none() => format!(
                 "give all members the same bucket and `shared_prefix`; if `{marker}` was deleted by mistake, write `{id}` \
                  into it"
             ),

@@ -16,24 +16,25 @@ use crate::error::StoreError;
 impl Shared {
     /// The object that records when the last sweep ended or, during a sweep, the last object that was checked.
     pub(super) fn sweep_marker(&self) -> Path {
-        Path::from(format!("{}/sweep", self.inside.prefix))
+        Path::from(format!("{}/sweep", self.access.prefix))
     }
 
     pub(in crate::bucket) async fn sweep_if_due(
         self: &Arc<Self>,
         grace: Duration,
     ) -> Result<u64, StoreError> {
-        // Skip an unused prefix: `own` would claim it, and a sweep is no reason for that.
+        // Skip an unused prefix: `confirm_ownership` would claim it, and a sweep is no reason for that.
         if self.view()?.shared_blobs(None, 1).map_err(of_ledger)?.is_empty()
-            && self.inside.marker_text().await?.is_none()
+            && self.access.marker_text().await?.is_none()
         {
             return Ok(0);
         }
-        self.own(Duration::ZERO).await?;
+        self.confirm_ownership(Duration::ZERO).await?;
         let marker = self.sweep_marker();
-        let clock = &self.inside.runtime.clock;
+        let clock = &self.access.runtime.clock;
         let until_ms = clock.unix_ms().saturating_sub(u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
-        let text = self.inside.text(&marker).await?.unwrap_or_default();
+        let text = self.access.text(&marker).await?.unwrap_or_default();
+        // The first line is the end of the last sweep. The second is the last object that an unfinished sweep checked.
         let (ended_ms, after) = text.split_once('\n').unwrap_or_default();
         let deleted = match ended_ms.parse::<u64>() {
             Ok(ended_ms) if ended_ms > until_ms && after.is_empty() => return Ok(0),
@@ -41,7 +42,7 @@ impl Shared {
             // The first sweep is a whole period away.
             Err(_) => 0,
         };
-        self.inside.put(&marker, format!("{}\n", clock.unix_ms()).into()).await?;
+        self.access.put(&marker, format!("{}\n", clock.unix_ms()).into()).await?;
         Ok(deleted)
     }
 
@@ -67,7 +68,7 @@ impl Shared {
                 Ok((due, last))
             };
             let (due, last) =
-                self.inside.runtime.blocking("sweep a bucket", read).await?.map_err(of_ledger)?;
+                self.access.runtime.blocking("sweep a bucket", read).await?.map_err(of_ledger)?;
             deleted += self.delete_rows(due, until_ms).await?.len() as u64;
             after = last;
             if after.is_none() {
@@ -78,36 +79,36 @@ impl Shared {
 
     /// Deletes the objects after the name `after` that were written until `until_ms` and whose generation is not current.
     pub(super) async fn sweep_objects(&self, until_ms: u64, after: &str) -> Result<u64, StoreError> {
-        let bucket = &self.inside.bucket;
-        let prefix = &self.inside.prefix;
+        let bucket = &self.access.bucket;
+        let prefix = &self.access.prefix;
         let listed = match Path::parse(after) {
             Ok(after) if !after.as_ref().is_empty() => bucket.list_with_offset(Some(prefix), &after),
             _ => bucket.list(Some(prefix)),
         };
         let mut pages = listed.try_chunks(RETIRED_MAX);
         let mut deleted = 0;
-        let job = self.inside.runtime.job("sweep of the shared bucket");
+        let job = self.access.runtime.job("sweep of the shared bucket");
         job.begin_step("objects checked", None);
         while let Some(page) = pages.next().await {
             let page = page.map_err(|error| failed(error.1))?;
             job.advance(page.len());
             let last = page.last().map(|object| object.location.to_string()).unwrap_or_default();
             deleted += self.sweep_page(page, until_ms).await?;
-            self.inside.put(&self.sweep_marker(), format!("0\n{last}").into()).await?;
+            self.access.put(&self.sweep_marker(), format!("0\n{last}").into()).await?;
         }
         Ok(deleted)
     }
 
     async fn sweep_page(&self, page: Vec<ObjectMeta>, until_ms: u64) -> Result<u64, StoreError> {
         let view = self.view()?;
-        let inside = self.inside.clone();
+        let access = self.access.clone();
         let find = move || -> Result<_, LedgerError> {
             let mut strays = Vec::new();
             for ObjectMeta { location, last_modified, .. } in page {
                 let Some((digest, generation)) = parse_name(&location) else { continue };
                 // Another registry may have its prefix below this one.
                 let name = location.as_ref().rsplit_once('.').map(|(name, _)| name);
-                let is_own = [inside.blob(&digest), inside.chain(&digest)]
+                let is_own = [access.blob(&digest), access.chain(&digest)]
                     .iter()
                     .any(|own| name == Some(own.as_ref()));
                 let is_old = u64::try_from(last_modified.timestamp_millis()).is_ok_and(|at| at <= until_ms);
@@ -120,7 +121,7 @@ impl Shared {
             }
             Ok(strays)
         };
-        let strays = self.inside.runtime.blocking("sweep a bucket", find).await?.map_err(of_ledger)?;
+        let strays = self.access.runtime.blocking("sweep a bucket", find).await?.map_err(of_ledger)?;
         let (places, objects): (Vec<_>, Vec<_>) = strays.into_iter().unzip();
         // This member may be behind, so the log decides.
         let is_gone = self.retire(objects, 0).await?;

@@ -40,7 +40,7 @@ impl Scene {
         let runtime = Runtime::real();
         let disk = FilesystemStore::open(runtime.clone(), self.directory.path().join(name), settings());
         let store = BucketStore::new(runtime, disk.await.unwrap(), self.bucket.clone(), "all", false, None);
-        BucketStore { shared: Some(Shared::new(store.inside.clone(), ledger, node)), ..store }
+        BucketStore { shared: Some(Shared::new(store.access.clone(), ledger, node)), ..store }
     }
 
     async fn link(&self) -> Result<(), Rejection> {
@@ -150,7 +150,7 @@ async fn the_sweep_deletes_only_old_objects_of_past_generations() {
     let a = scene.member("a").await;
     scene.push(&a).await;
     let current = scene.objects().await;
-    let late = shared(&a).at(7).blob(&scene.digest);
+    let late = shared(&a).access_to(7).blob(&scene.digest);
     let foreign = Path::from(late.as_ref().replace("all/", "all/other/"));
     for place in [&late, &foreign] {
         scene.bucket.put(place, "late".into()).await.unwrap();
@@ -190,7 +190,7 @@ async fn another_ledger_changes_nothing_in_the_prefix() {
         let refused = empty.store(&Digest::sha256(b"x"), "x".into()).await.unwrap_err();
         assert!(refused.to_string().contains("restore --from-bucket"), "{has_marker}: {refused}");
         assert!(empty.sweep(Duration::ZERO).await.is_err() || !has_marker);
-        scene.bucket.delete(&empty.inside.marker()).await.unwrap();
+        scene.bucket.delete(&empty.access.marker()).await.unwrap();
     }
     assert_eq!(scene.objects().await.len(), 2);
 }
@@ -205,7 +205,7 @@ async fn a_restored_node_only_reads_until_the_marker_is_deleted() {
     shared(&restored).start(false).await.unwrap();
     assert!(scene.delete(&restored).await.is_err());
     scene.is_whole(&restored).await;
-    scene.bucket.delete(&restored.inside.marker()).await.unwrap();
+    scene.bucket.delete(&restored.access.marker()).await.unwrap();
     shared(&restored).start(false).await.unwrap();
     assert!(scene.delete(&original).await.is_err());
     assert_eq!(scene.delete(&restored).await, Ok(900_000));

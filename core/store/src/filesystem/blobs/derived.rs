@@ -69,9 +69,9 @@ pub(crate) fn write(disk: &dyn Disk, layout: &Layout, digest: &Digest, derived: 
         opened => opened?,
     };
     let bytes = encode(digest, derived);
-    let longer = file.stat()?.size > bytes.len() as u64;
+    let was_longer = file.stat()?.size > bytes.len() as u64;
     write_all_at(&*file, &bytes, 0)?;
-    if longer { file.set_len(bytes.len() as u64) } else { Ok(()) }
+    if was_longer { file.set_len(bytes.len() as u64) } else { Ok(()) }
 }
 
 pub(crate) fn encode(digest: &Digest, derived: &Derived) -> Vec<u8> {

@@ -90,7 +90,7 @@ pub(crate) enum ReadResult {
     Completed(Bytes, Stat, Arc<ChainList>),
     /// Nothing is known, and there is no chain list.
     Unknown,
-    /// The file has changed since it was opened; [`OpenFile::relearn`] may help.
+    /// The file has changed since it was opened; [`OpenFile::restart_verification`] may help.
     Changed,
     /// The whole file must be hashed before anything is sent.
     Doubtful,
@@ -118,10 +118,14 @@ impl OpenFile {
         listed: Arc<OpenFiles>,
         buffers: Arc<Buffers>,
     ) -> Self {
-        let verdict = match list.filter(|list| list.size() == identity.size) {
-            _ if verified => Verdict::Verified,
-            Some(list) => unread(list),
-            None => Verdict::Unknown,
+        let verdict = if verified {
+            Verdict::Verified
+        } else if let Some(list) = list
+            && list.size() == identity.size
+        {
+            no_piece_verified(list)
+        } else {
+            Verdict::Unknown
         };
         let known = Mutex::new(Known { identity, verdict });
         Self { digest, size: identity.size, file, known, verifying: Arc::default(), listed, buffers }
@@ -139,24 +143,28 @@ impl OpenFile {
     }
 
     /// Whether the byte at `offset` is verified.
-    pub(crate) fn knows(&self, offset: u64) -> bool {
-        self.verified(offset, 1).is_some()
+    pub(crate) fn is_verified_at(&self, offset: u64) -> bool {
+        self.verified_prefix(offset, 1).is_some()
     }
 
     /// Up to `max` verified bytes that are in memory; never blocks.
     pub(crate) fn read_cached(&self, offset: u64, max: usize) -> Option<Bytes> {
-        let (identity, max) = self.verified(offset, max)?;
+        let (identity, max) = self.verified_prefix(offset, max)?;
         let fill = |buffer: &mut [u8]| self.file.read_cached_at(buffer, offset);
-        let bytes = self.buffers.fill(max, fill).ok()??;
+        let Ok(Some(bytes)) = self.buffers.fill(max, fill) else { return None };
+        if bytes.is_empty() {
+            return None;
+        }
         // Checked after the read, so that a change before it is noticed.
-        (!bytes.is_empty() && self.file.stat().ok()? == identity).then_some(bytes)
+        let is_unchanged = self.file.stat().ok()? == identity;
+        is_unchanged.then_some(bytes)
     }
 
     /// Bytes from `offset`, up to `max`, and at most to the end of a piece that has to be verified first.
     pub(crate) fn read(&self, offset: u64, max: usize) -> io::Result<ReadResult> {
         self.notice_change()?;
-        if let Some((identity, max)) = self.verified(offset, max) {
-            let (bytes, now) = self.read_plain(offset, max)?;
+        if let Some((identity, max)) = self.verified_prefix(offset, max) {
+            let (bytes, now) = self.read_unverified(offset, max)?;
             if now == identity {
                 return Ok(ReadResult::Verified(bytes));
             }
@@ -176,18 +184,18 @@ impl OpenFile {
     }
 
     /// Begins to verify a changed file again with `list`, which must be of its size.
-    pub(crate) fn relearn(&self, list: ChainList) {
+    pub(crate) fn restart_verification(&self, list: ChainList) {
         let mut known = self.known();
         if matches!(known.verdict, Verdict::Changed)
             && known.identity.size == self.size
             && list.size() == self.size
         {
-            known.verdict = unread(list);
+            known.verdict = no_piece_verified(list);
         }
     }
 
     /// Unverified bytes, and the identity of the file after they were read.
-    pub(crate) fn read_plain(&self, offset: u64, max: usize) -> io::Result<(Bytes, Stat)> {
+    pub(crate) fn read_unverified(&self, offset: u64, max: usize) -> io::Result<(Bytes, Stat)> {
         let fill = |buffer: &mut [u8]| self.file.read_at(buffer, offset).map(Some);
         match self.buffers.fill(max, fill)? {
             Some(bytes) if !bytes.is_empty() => Ok((bytes, self.file.stat()?)),
@@ -202,11 +210,11 @@ impl OpenFile {
         if self.file.stat()? != before {
             return Err(io::Error::other("a blob's file changed while it was hashed"));
         }
-        Ok(self.learn(before, &progress))
+        Ok(self.finish_verification(before, &progress))
     }
 
     /// Compares the digest of the whole file, which had the identity `identity` while it was read.
-    pub(crate) fn learn(&self, identity: Stat, progress: &RunningHashes) -> Verification {
+    pub(crate) fn finish_verification(&self, identity: Stat, progress: &RunningHashes) -> Verification {
         let algorithm = self.digest.algorithm();
         let verified = progress.digest(algorithm).as_ref() == Some(&self.digest);
         let verdict = if verified { Verdict::Verified } else { Verdict::Damaged };
@@ -244,7 +252,7 @@ impl OpenFile {
         let index = usize::try_from(offset / piece).expect("a piece of a list that is in memory");
         let from = index as u64 * piece;
         let to = ((index as u64 + 1) * piece).min(self.size);
-        let mut hash = list.before(index);
+        let mut hash = list.state_before(index);
         let mut at = from;
         let mut wanted = Vec::new();
         each_chunk(&*self.file, from, to, |bytes| {
@@ -256,17 +264,17 @@ impl OpenFile {
             at += bytes.len() as u64;
             Ok(())
         })?;
-        if self.file.stat()? != identity || !list.holds(index, &hash, &self.digest) {
+        if self.file.stat()? != identity || !list.matches_state_after(index, &hash, &self.digest) {
             self.known().verdict = Verdict::Doubtful;
             return Ok(ReadResult::Doubtful);
         }
         let mut known = self.known();
-        let same = known.identity == identity;
-        if let Verdict::Pieces(_, right) = &mut known.verdict
-            && same
+        let is_unchanged = known.identity == identity;
+        if let Verdict::Pieces(_, verified_pieces) = &mut known.verdict
+            && is_unchanged
         {
-            right[index] = true;
-            if right.iter().all(|right| *right) {
+            verified_pieces[index] = true;
+            if verified_pieces.iter().all(|is_verified| *is_verified) {
                 known.verdict = Verdict::Verified;
                 return Ok(ReadResult::Completed(wanted.into(), identity, list.clone()));
             }
@@ -275,15 +283,16 @@ impl OpenFile {
     }
 
     /// The verified part at the beginning of a range, and the identity of the file.
-    pub(super) fn verified(&self, offset: u64, max: usize) -> Option<(Stat, usize)> {
+    pub(super) fn verified_prefix(&self, offset: u64, max: usize) -> Option<(Stat, usize)> {
         let known = self.known();
         match &known.verdict {
             Verdict::Verified => Some((known.identity, max)),
-            Verdict::Pieces(_, right) => {
+            Verdict::Pieces(_, verified_pieces) => {
                 let piece = piece_bytes(self.size);
                 let index = offset / piece;
-                let left = usize::try_from((index + 1) * piece - offset).unwrap_or(usize::MAX);
-                right.get(usize::try_from(index).ok()?)?.then_some((known.identity, max.min(left)))
+                let rest_of_piece = usize::try_from((index + 1) * piece - offset).unwrap_or(usize::MAX);
+                let is_verified = *verified_pieces.get(usize::try_from(index).ok()?)?;
+                is_verified.then_some((known.identity, max.min(rest_of_piece)))
             }
             Verdict::Damaged | Verdict::Doubtful | Verdict::Changed | Verdict::Unknown => None,
         }
@@ -306,9 +315,9 @@ impl OpenFile {
 }
 
 /// The verdict for a file that has a chain list, but no verified piece yet.
-fn unread(list: ChainList) -> Verdict {
-    let right = vec![false; list.pieces()];
-    Verdict::Pieces(Arc::new(list), right)
+fn no_piece_verified(list: ChainList) -> Verdict {
+    let verified_pieces = vec![false; list.pieces()];
+    Verdict::Pieces(Arc::new(list), verified_pieces)
 }
 
 impl Drop for OpenFile {

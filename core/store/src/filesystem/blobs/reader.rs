@@ -55,32 +55,32 @@ impl BlobRead for Reader {
     }
 
     fn verifies_ranges(&self) -> bool {
-        self.0.file.size <= HASH_FIRST_BYTES_MAX || self.0.file.knows(0)
+        self.0.file.size <= HASH_FIRST_BYTES_MAX || self.0.file.is_verified_at(0)
     }
 
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
-        let inside = self.0.clone();
+        let inner = self.0.clone();
         let runtime = &self.0.files.context().runtime;
         // Only one reader verifies; the other readers wait without blocking a thread.
-        let turn = if inside.file.knows(offset) {
+        let verifying = if inner.file.is_verified_at(offset) {
             None
         } else {
-            Some(inside.file.verifying.clone().lock_owned().await)
+            Some(inner.file.verifying.clone().lock_owned().await)
         };
         let read = runtime
             .blocking("read a blob", move || {
-                let _turn = turn;
-                inside.read(offset, max)
+                let _verifying = verifying;
+                inner.read(offset, max)
             })
             .await?;
         if !matches!(read, Err(StoreError::Damaged(_))) {
             return read;
         }
-        let inside = self.0.clone();
-        let alone = inside.files.lock(&inside.file.digest).await;
+        let inner = self.0.clone();
+        let digest_lock = inner.files.lock(&inner.file.digest).await;
         let put_aside = runtime.blocking("put a damaged blob aside", move || {
-            let _alone = alone;
-            inside.files.quarantine(&inside.file.digest, inside.file.identity())
+            let _digest_lock = digest_lock;
+            inner.files.quarantine(&inner.file.digest, inner.file.identity())
         });
         if let Err(error) = put_aside.await? {
             tracing::error!(digest = %self.0.file.digest, %error, "cannot move a damaged blob into quarantine");
@@ -91,21 +91,21 @@ impl BlobRead for Reader {
 
 impl Inner {
     fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
-        let mut look = self.file.read(offset, max)?;
-        if let ReadResult::Changed = look
+        let mut result = self.file.read(offset, max)?;
+        if let ReadResult::Changed = result
             && let Some(list) = self.files.list(&self.file)
         {
-            self.file.relearn(list);
-            look = self.file.read(offset, max)?;
+            self.file.restart_verification(list);
+            result = self.file.read(offset, max)?;
         }
-        match look {
+        match result {
             ReadResult::Verified(bytes) => return Ok(bytes),
             ReadResult::Completed(bytes, identity, list) => {
                 self.files.remember(&self.file.digest, identity, Some(Arc::unwrap_or_clone(list)));
                 return Ok(bytes);
             }
             ReadResult::Unknown => {
-                if let Some(bytes) = self.read_on_the_way(offset, max)? {
+                if let Some(bytes) = self.read_while_hashing(offset, max)? {
                     return Ok(bytes);
                 }
             }
@@ -119,24 +119,24 @@ impl Inner {
     }
 
     /// Reads and hashes in order. `None` if this reader does not read in order, or the blob is small.
-    fn read_on_the_way(&self, offset: u64, max: usize) -> Result<Option<Bytes>, StoreError> {
-        let mut held = self.hashed.lock();
-        let mut hash = match held.take() {
+    fn read_while_hashing(&self, offset: u64, max: usize) -> Result<Option<Bytes>, StoreError> {
+        let mut slot = self.hashed.lock();
+        let mut hash = match slot.take() {
             Some(hash) if hash.progress.length() == offset => hash,
             _ if offset == 0 && self.file.size > HASH_FIRST_BYTES_MAX => {
                 HashedRead { identity: self.file.identity(), progress: self.file.progress() }
             }
             _ => return Ok(None),
         };
-        let (bytes, now) = self.file.read_plain(offset, max)?;
-        if now != hash.identity {
+        let (bytes, current_identity) = self.file.read_unverified(offset, max)?;
+        if current_identity != hash.identity {
             return Ok(None);
         }
         hash.progress.update(&bytes, |_| ());
         if hash.progress.length() < self.file.size {
-            *held = Some(hash);
+            *slot = Some(hash);
         } else {
-            self.conclude(self.file.learn(hash.identity, &hash.progress))?;
+            self.conclude(self.file.finish_verification(hash.identity, &hash.progress))?;
         }
         Ok(Some(bytes))
     }

@@ -8,12 +8,12 @@ use crate::blob::Sent;
 
 /// The distance between the samples that tell whether a range is in memory: twice what Linux reads ahead by default
 /// (`read_ahead_kb`). A sample costs about 1% of sending as many bytes.
-const LOOK_EVERY_BYTES: usize = 256 * 1024;
+const SAMPLE_EVERY_BYTES: usize = 256 * 1024;
 
 impl OpenFile {
     /// As [`Blob::sendable`](crate::Blob::sendable).
     pub(crate) fn sendable(&self, offset: u64, max: usize) -> usize {
-        match self.verified(offset, max) {
+        match self.verified_prefix(offset, max) {
             Some((_, max)) if self.is_in_memory(offset, max) => max,
             _ => 0,
         }
@@ -26,7 +26,7 @@ impl OpenFile {
         offset: u64,
         max: usize,
     ) -> io::Result<Option<Sent>> {
-        let Some((identity, max)) = self.verified(offset, max) else { return Ok(None) };
+        let Some((identity, max)) = self.verified_prefix(offset, max) else { return Ok(None) };
         let is_same = || self.file.stat().is_ok_and(|now| now == identity);
         // Sent bytes cannot be taken back, so the file is checked before and after.
         if !is_same() {
@@ -42,11 +42,11 @@ impl OpenFile {
     /// Whether the bytes seem to be in memory. A gap between two samples is not noticed: sending then waits for the
     /// disk.
     fn is_in_memory(&self, offset: u64, length: usize) -> bool {
-        let is_here = |at: usize| {
+        let is_cached = |at: usize| {
             let read = self.file.read_cached_at(&mut [0], offset + at as u64);
             matches!(read, Ok(Some(1)))
         };
-        (0..length).step_by(LOOK_EVERY_BYTES).all(is_here) && is_here(length.saturating_sub(1))
+        (0..length).step_by(SAMPLE_EVERY_BYTES).all(is_cached) && is_cached(length.saturating_sub(1))
     }
 }
 

@@ -27,7 +27,9 @@ pub(crate) fn publish(
     // A verified blob is kept, so that its readers are not disturbed.
     let replaces = !files.has_verified(digest)?;
     if replaces {
-        context.disk().rename(&context.layout.data(session.standing.id()), &context.layout.blob(digest))?;
+        context
+            .disk()
+            .rename(&context.layout.data(session.live_status.id()), &context.layout.blob(digest))?;
     }
     // From here on the upload is a blob, even if something fails.
     *stage = Stage::Gone;
@@ -36,12 +38,12 @@ pub(crate) fn publish(
     if replaces {
         files.published(digest, list)?;
     }
-    leave(context, session);
+    remove_upload_files(context, session);
     Ok(synced?)
 }
 
-fn leave(context: &Context, session: &Session) {
-    if let Err(error) = remove_files(context, &session.standing) {
-        tracing::warn!(upload = %session.standing.id(), %error, "cannot remove the files of a finished upload; the next start removes them");
+fn remove_upload_files(context: &Context, session: &Session) {
+    if let Err(error) = remove_files(context, &session.live_status) {
+        tracing::warn!(upload = %session.live_status.id(), %error, "cannot remove the files of a finished upload; the next start removes them");
     }
 }

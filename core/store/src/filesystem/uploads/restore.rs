@@ -6,8 +6,8 @@ use std::sync::Arc;
 use dockless_runtime::disk::{remove_tree, write_all_at};
 use dockless_runtime::{DiskFile, OpenMode};
 
+use super::live_status::LiveStatus;
 use super::marks::Marks;
-use super::standing::Standing;
 use super::state_file::{self, SLOTS, SlotContents};
 use super::work::{Work, remove_files};
 use crate::error::StoreError;
@@ -61,7 +61,7 @@ fn records(slots: &[Option<SlotContents>; SLOTS]) -> impl Iterator<Item = (usize
 /// failure may have changed it.
 pub(crate) fn restore(
     context: &Context,
-    standing: &Standing,
+    live_status: &LiveStatus,
     slots: &[Option<SlotContents>; SLOTS],
 ) -> Result<Option<Work>, StoreError> {
     let Some((last_slot, head)) = newest(slots) else { return Ok(None) };
@@ -71,21 +71,23 @@ pub(crate) fn restore(
     };
     let Some(data) = data else {
         if head.status.offset == 0 {
-            return Ok(Some(fresh(last_slot, head)));
+            return Ok(Some(empty_upload(last_slot, head)));
         }
         // The data file is gone: the upload was published, or lost in a power failure.
-        remove_files(context, standing)?;
+        remove_files(context, live_status)?;
         return Ok(None);
     };
     let size = data.stat()?.size;
     if was_published(context, slots, &*data)? {
-        remove_files(context, standing)?;
+        remove_files(context, live_status)?;
         return Ok(None);
     }
     let durable = records(slots).filter(|(_, record)| record.durable && record.status.offset <= size);
     match durable.max_by_key(|(_, record)| record.sequence) {
-        Some((base_slot, base)) => in_place(context, base_slot, base, last_slot, head, &data).map(Some),
-        None => copied(context, last_slot, head, &*data).map(Some),
+        Some((base_slot, base)) => {
+            resume_in_place(context, base_slot, base, last_slot, head, &data).map(Some)
+        }
+        None => resume_from_copy(context, last_slot, head, &*data).map(Some),
     }
 }
 
@@ -108,7 +110,7 @@ fn was_published(
 }
 
 /// Continues from the durable record `base`, or from `head` if the data up to there is correct.
-fn in_place(
+fn resume_in_place(
     context: &Context,
     base_slot: usize,
     base: &SlotContents,
@@ -118,18 +120,20 @@ fn in_place(
 ) -> Result<Work, StoreError> {
     let state = context.disk().open(&context.layout.state(&base.status.id), OpenMode::Read)?;
     let (chain, borders_crc) = state_file::read_borders(&*state, base).unzip();
-    let known = RunningHashes::resume(base.sha256.clone(), chain);
-    let mut progress = known.clone();
-    let mut fresh = Vec::new();
+    let synced_progress = RunningHashes::resume(base.sha256.clone(), chain);
+    let mut progress = synced_progress.clone();
+    let mut unsaved_states = Vec::new();
     let size = data.stat()?.size;
     if (base.status.offset..=size).contains(&head.status.offset) {
         each_chunk(&**data, base.status.offset, head.status.offset, |bytes| {
-            progress.update(bytes, |state| fresh.push(state));
+            progress.update(bytes, |state| unsaved_states.push(state));
             Ok(())
         })?;
     }
     if *progress.sha256() != head.sha256 {
-        (progress, fresh) = (known, Vec::new());
+        // The data after the durable record is not what `head` describes, so it is dropped.
+        progress = synced_progress;
+        unsaved_states = Vec::new();
     }
     if size > progress.length() {
         data.set_len(progress.length())?;
@@ -144,14 +148,14 @@ fn in_place(
         // If hash states were lost, so was their checksum. A wrong one makes the next reader ignore the states.
         borders_crc: borders_crc.unwrap_or_default(),
     };
-    Ok(Work::new(progress, marks, fresh))
+    Ok(Work::new(progress, marks, unsaved_states))
 }
 
 /// Copies the data of an upload that was never synced, less than 64 MiB, to a new file.
 ///
 /// The old file cannot be used: after a power failure it may be the file of a published blob that still has its old
 /// name, and writing to it would damage the blob.
-fn copied(
+fn resume_from_copy(
     context: &Context,
     slot: usize,
     head: &SlotContents,
@@ -162,28 +166,28 @@ fn copied(
     let copy_path = context.layout.data_copy(&head.status.id);
     remove_tree(disk, &copy_path)?;
     let mut progress = RunningHashes::new(head.status.hint);
-    let mut fresh_states = Vec::new();
+    let mut unsaved_states = Vec::new();
     if head.status.offset > 0 && head.status.offset <= data.stat()?.size {
         let copy = disk.open(&copy_path, OpenMode::CreateNewPrivate)?;
         each_chunk(data, 0, head.status.offset, |bytes| {
             write_all_at(&*copy, bytes, progress.length())?;
-            progress.update(bytes, |state| fresh_states.push(state));
+            progress.update(bytes, |state| unsaved_states.push(state));
             Ok(())
         })?;
         if *progress.sha256() == head.sha256 {
             disk.rename(&copy_path, &path)?;
             let recorded_offset = progress.length();
             let marks = Marks { sequence: head.sequence, last_slot: slot, recorded_offset, ..Marks::new() };
-            return Ok(Work::new(progress, marks, fresh_states));
+            return Ok(Work::new(progress, marks, unsaved_states));
         }
         remove_tree(disk, &copy_path)?;
     }
     disk.remove(&path)?;
-    Ok(fresh(slot, head))
+    Ok(empty_upload(slot, head))
 }
 
 /// An upload of which no data is left.
-fn fresh(slot: usize, head: &SlotContents) -> Work {
+fn empty_upload(slot: usize, head: &SlotContents) -> Work {
     let marks = Marks { sequence: head.sequence, last_slot: slot, ..Marks::new() };
     Work::new(RunningHashes::new(head.status.hint), marks, Vec::new())
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
+use super::live_status::LiveStatus;
 use super::restore;
-use super::standing::Standing;
 use super::state_file::{SLOTS, SlotContents};
 use super::work::Work;
 use crate::error::StoreError;
@@ -13,7 +13,7 @@ use crate::filesystem::context::Context;
 use crate::upload::UploadStatus;
 
 pub(crate) struct Session {
-    pub(crate) standing: Standing,
+    pub(crate) live_status: LiveStatus,
     /// A tokio mutex, because its guard moves into the blocking job, and the next job waits without blocking a thread.
     stage: Arc<Mutex<Stage>>,
 }
@@ -31,13 +31,13 @@ impl Session {
     /// A new upload.
     pub(crate) fn live(status: UploadStatus, work: Work) -> Self {
         let stage = Arc::new(Mutex::new(Stage::Live(Box::new(work))));
-        Self { standing: Standing::new(status, true), stage }
+        Self { live_status: LiveStatus::new(status, true), stage }
     }
 
     /// An upload that was found at the start.
     pub(crate) fn dormant(status: UploadStatus, slots: [Option<SlotContents>; SLOTS]) -> Self {
         let stage = Arc::new(Mutex::new(Stage::Dormant(Box::new(slots))));
-        Self { standing: Standing::new(status, false), stage }
+        Self { live_status: LiveStatus::new(status, false), stage }
     }
 
     /// Locks the upload, after the current job has ended.
@@ -52,8 +52,8 @@ impl Session {
         stage: &'a mut Stage,
     ) -> Result<&'a mut Work, StoreError> {
         if let Stage::Dormant(slots) = stage {
-            let restored = restore::restore(context, &self.standing, slots)?;
-            self.standing.wake(restored.as_ref().map_or(0, Work::offset));
+            let restored = restore::restore(context, &self.live_status, slots)?;
+            self.live_status.set_checked(restored.as_ref().map_or(0, Work::offset));
             *stage = restored.map_or(Stage::Gone, |work| Stage::Live(Box::new(work)));
         }
         match stage {

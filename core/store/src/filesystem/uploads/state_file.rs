@@ -188,8 +188,8 @@ pub(crate) fn read_borders(
     let mut crc = crc32fast::Hasher::new();
     let mut states = vec![[0; STATE_BYTES]; BORDERS_READ];
     while chain.borders() < record.borders() {
-        let left = record.borders() - chain.borders();
-        let states = &mut states[..usize::try_from(left).unwrap_or(usize::MAX).min(BORDERS_READ)];
+        let remaining = record.borders() - chain.borders();
+        let states = &mut states[..usize::try_from(remaining).unwrap_or(usize::MAX).min(BORDERS_READ)];
         let offset = BORDERS_OFFSET + chain.borders() * STATE_BYTES as u64;
         read_exact_at(file, states.as_flattened_mut(), offset).ok()?;
         crc.update(states.as_flattened());

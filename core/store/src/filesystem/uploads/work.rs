@@ -8,8 +8,8 @@ use dockless_oci::digest::{Algorithm, Digest, Hasher};
 use dockless_runtime::disk::{remove_tree, write_all_vectored_at};
 use dockless_runtime::{DiskFile, OpenMode};
 
+use super::live_status::LiveStatus;
 use super::marks::Marks;
-use super::standing::Standing;
 use super::state_file::{self, SlotContents};
 use crate::chain::{ChainList, STATE_BYTES};
 use crate::error::StoreError;
@@ -22,12 +22,20 @@ use crate::upload::UploadId;
 /// upload is noticed soon.
 pub(crate) const WRITE_BYTES: usize = 1 << 20;
 
+/// Whether a record of an upload's progress survives a power failure.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Durability {
+    /// The data was synced before, and the record is synced too.
+    Synced,
+    Unsynced,
+}
+
 /// The files of an upload and the hashes of its data.
 pub(crate) struct Work {
     pub(crate) progress: RunningHashes,
     pub(crate) marks: Marks,
     /// Hash states that are not in the state file yet.
-    pub(crate) fresh: Vec<[u8; STATE_BYTES]>,
+    pub(crate) unsaved_states: Vec<[u8; STATE_BYTES]>,
     /// Open while a request writes, so that idle uploads use no file descriptor.
     data: Option<Arc<dyn DiskFile>>,
     sealed: Option<Digest>,
@@ -38,8 +46,8 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    pub(crate) fn new(progress: RunningHashes, marks: Marks, fresh: Vec<[u8; STATE_BYTES]>) -> Self {
-        Self { progress, marks, fresh, data: None, sealed: None, resumable: true, failed: None }
+    pub(crate) fn new(progress: RunningHashes, marks: Marks, unsaved_states: Vec<[u8; STATE_BYTES]>) -> Self {
+        Self { progress, marks, unsaved_states, data: None, sealed: None, resumable: true, failed: None }
     }
 
     /// Bytes received so far.
@@ -68,57 +76,72 @@ impl Work {
     }
 
     /// Creates the files of a new upload, without syncing them.
-    pub(crate) fn begin(&mut self, context: &Context, standing: &Standing) -> Result<(), StoreError> {
+    pub(crate) fn begin(&mut self, context: &Context, live_status: &LiveStatus) -> Result<(), StoreError> {
         let disk = context.disk();
-        disk.create_dir_all(&context.layout.upload(standing.id()))?;
-        disk.open(&context.layout.state(standing.id()), OpenMode::CreateNewPrivate)?;
-        self.record(context, standing, false, None)
+        disk.create_dir_all(&context.layout.upload(live_status.id()))?;
+        disk.open(&context.layout.state(live_status.id()), OpenMode::CreateNewPrivate)?;
+        self.record(context, live_status, Durability::Unsynced, None)
     }
 
-    /// Writes and hashes bytes. `last` says that the writer is closed after them.
-    pub(crate) fn take(
+    /// Writes and hashes bytes. `is_last` says that the writer is closed after them.
+    pub(crate) fn append(
         &mut self,
         context: &Context,
-        standing: &Standing,
+        live_status: &LiveStatus,
         bytes: &[Bytes],
-        last: bool,
+        is_last: bool,
     ) -> Result<(), StoreError> {
-        let taken = self.write(context, standing, bytes).and_then(|()| self.mark(context, standing, last));
-        if last || taken.is_err() {
+        let appended = self
+            .write(context, live_status, bytes)
+            .and_then(|()| self.record_if_due(context, live_status, is_last));
+        if is_last || appended.is_err() {
             self.data = None;
         }
-        taken
+        appended
     }
 
-    fn write(&mut self, context: &Context, standing: &Standing, bytes: &[Bytes]) -> Result<(), StoreError> {
+    fn write(
+        &mut self,
+        context: &Context,
+        live_status: &LiveStatus,
+        bytes: &[Bytes],
+    ) -> Result<(), StoreError> {
         if bytes.is_empty() {
             return Ok(());
         }
         let length: u64 = bytes.iter().map(|bytes| bytes.len() as u64).sum();
-        let data = self.data(context, standing)?;
+        let data = self.data(context, live_status)?;
         let offset = self.offset();
         let mut pieces: Vec<IoSlice<'_>> = bytes.iter().map(|bytes| IoSlice::new(bytes)).collect();
         write_all_vectored_at(&*data, &mut pieces, offset)
-            .map_err(|error| self.write_failed(context, standing, error))?;
+            .map_err(|error| self.write_failed(context, live_status, error))?;
         // Hashed only after everything was written, so that a failed write does not change the state of the upload.
-        let Self { progress, fresh, .. } = self;
-        bytes.iter().for_each(|bytes| progress.update(bytes, |state| fresh.push(state)));
+        let Self { progress, unsaved_states, .. } = self;
+        bytes.iter().for_each(|bytes| progress.update(bytes, |state| unsaved_states.push(state)));
         assert_eq!(progress.length(), offset + length, "what was hashed is what was written");
-        standing.touch(offset + length, context.runtime.clock.unix_ms());
+        live_status.touch(offset + length, context.runtime.clock.unix_ms());
         Ok(())
     }
 
     /// Records the progress of the upload if that is due.
-    fn mark(&mut self, context: &Context, standing: &Standing, last: bool) -> Result<(), StoreError> {
-        let since = |mark| self.offset() - mark;
-        let unsynced_bytes = since(self.marks.synced_offset);
-        let unrecorded_bytes = since(self.marks.recorded_offset);
-        if self.resumable && unsynced_bytes + WRITE_BYTES as u64 > context.pace.durable_every_bytes {
-            let data = self.data(context, standing)?;
-            self.sync(context, standing, &*data)?;
-            self.record(context, standing, true, None)
-        } else if unrecorded_bytes >= context.pace.record_every_bytes || (last && unrecorded_bytes > 0) {
-            self.record(context, standing, false, None)
+    fn record_if_due(
+        &mut self,
+        context: &Context,
+        live_status: &LiveStatus,
+        is_last: bool,
+    ) -> Result<(), StoreError> {
+        let unsynced_bytes = self.offset() - self.marks.synced_offset;
+        let unrecorded_bytes = self.offset() - self.marks.recorded_offset;
+        let is_sync_due =
+            self.resumable && unsynced_bytes + WRITE_BYTES as u64 > context.pace.durable_every_bytes;
+        let is_record_due = unrecorded_bytes >= context.pace.record_every_bytes;
+        let ends_unrecorded = is_last && unrecorded_bytes > 0;
+        if is_sync_due {
+            let data = self.data(context, live_status)?;
+            self.sync(context, live_status, &*data)?;
+            self.record(context, live_status, Durability::Synced, None)
+        } else if is_record_due || ends_unrecorded {
+            self.record(context, live_status, Durability::Unsynced, None)
         } else {
             Ok(())
         }
@@ -128,18 +151,18 @@ impl Work {
     pub(crate) fn seal(
         &mut self,
         context: &Context,
-        standing: &Standing,
+        live_status: &LiveStatus,
         digest: &Digest,
     ) -> Result<u64, StoreError> {
         self.sealed = None;
-        let data = self.data(context, standing)?;
+        let data = self.data(context, live_status)?;
         self.data = None;
         let offset = self.offset();
         let size = data.stat()?.size;
         if size < offset {
             let error =
                 io::Error::other(format!("the data of an upload has {size} bytes and should have {offset}"));
-            return Err(self.fail(context, standing, error));
+            return Err(self.fail(context, live_status, error));
         }
         let computed = match self.progress.digest(digest.algorithm()) {
             Some(computed) => computed,
@@ -152,22 +175,22 @@ impl Work {
             // Removes the remains of a failed write.
             data.set_len(offset)?;
         }
-        self.sync(context, standing, &*data)?;
+        self.sync(context, live_status, &*data)?;
         if self.marks.synced_slot.is_some() {
             // After a power failure, a record that revives this upload may still exist although the upload was
             // published, with the data under both names. The digest in the record tells `restore` to check for that.
-            self.record(context, standing, true, Some(digest))?;
+            self.record(context, live_status, Durability::Synced, Some(digest))?;
         }
         self.sealed = Some(computed);
         Ok(offset)
     }
 
     /// The data file, which is created if it does not exist.
-    fn data(&mut self, context: &Context, standing: &Standing) -> Result<Arc<dyn DiskFile>, StoreError> {
+    fn data(&mut self, context: &Context, live_status: &LiveStatus) -> Result<Arc<dyn DiskFile>, StoreError> {
         if let Some(data) = &self.data {
             return Ok(data.clone());
         }
-        let path = context.layout.data(standing.id());
+        let path = context.layout.data(live_status.id());
         let data = match context.disk().open(&path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == ErrorKind::NotFound && self.offset() == 0 => {
                 context.disk().open(&path, OpenMode::CreateNewPrivate)?
@@ -181,29 +204,30 @@ impl Work {
     fn sync(
         &mut self,
         context: &Context,
-        standing: &Standing,
+        live_status: &LiveStatus,
         data: &dyn DiskFile,
     ) -> Result<(), StoreError> {
-        data.sync_data().map_err(|error| self.fail(context, standing, error))
+        data.sync_data().map_err(|error| self.fail(context, live_status, error))
     }
 
-    /// Records the progress of the upload. With `durable`, the data was synced before, and the record is synced too.
+    /// Records the progress of the upload in its state file.
     fn record(
         &mut self,
         context: &Context,
-        standing: &Standing,
-        durable: bool,
+        live_status: &LiveStatus,
+        durability: Durability,
         sealed: Option<&Digest>,
     ) -> Result<(), StoreError> {
+        let durable = durability == Durability::Synced;
         let disk = context.disk();
-        let status = standing.status();
+        let status = live_status.status();
         assert_eq!(status.offset, self.offset(), "the record is of what is held");
-        let file = disk.open(&context.layout.state(standing.id()), OpenMode::ReadWrite)?;
-        if !self.fresh.is_empty() {
-            state_file::write_borders(&*file, self.marks.borders, &self.fresh)?;
-            self.marks.borders_crc.update(self.fresh.as_flattened());
-            self.marks.borders += self.fresh.len() as u64;
-            self.fresh.clear();
+        let file = disk.open(&context.layout.state(live_status.id()), OpenMode::ReadWrite)?;
+        if !self.unsaved_states.is_empty() {
+            state_file::write_borders(&*file, self.marks.borders, &self.unsaved_states)?;
+            self.marks.borders_crc.update(self.unsaved_states.as_flattened());
+            self.marks.borders += self.unsaved_states.len() as u64;
+            self.unsaved_states.clear();
         }
         let record = SlotContents {
             sequence: self.marks.sequence + 1,
@@ -219,44 +243,44 @@ impl Work {
         self.marks.sequence = record.sequence;
         self.marks.recorded_offset = self.offset();
         if durable {
-            let first = self.marks.synced_slot.is_none();
-            let synced = sync_record(context, standing.id(), &*file, first);
-            synced.map_err(|error| self.fail(context, standing, error))?;
+            let is_first = self.marks.synced_slot.is_none();
+            let synced = sync_record(context, live_status.id(), &*file, is_first);
+            synced.map_err(|error| self.fail(context, live_status, error))?;
             self.marks.synced_slot = Some(slot);
             self.marks.synced_offset = self.offset();
         }
         Ok(())
     }
 
-    fn write_failed(&mut self, context: &Context, standing: &Standing, error: io::Error) -> StoreError {
+    fn write_failed(&mut self, context: &Context, live_status: &LiveStatus, error: io::Error) -> StoreError {
         match StoreError::from(error) {
             StoreError::DiskFull => StoreError::DiskFull,
-            error => self.fail_with(context, standing, error),
+            error => self.fail_with(context, live_status, error),
         }
     }
 
-    fn fail(&mut self, context: &Context, standing: &Standing, error: io::Error) -> StoreError {
-        self.fail_with(context, standing, error.into())
+    fn fail(&mut self, context: &Context, live_status: &LiveStatus, error: io::Error) -> StoreError {
+        self.fail_with(context, live_status, error.into())
     }
 
     /// Marks the upload as failed and removes its files. After a failed write, its bytes on the disk are unknown. It
     /// cannot be continued, and a restarted node must not find it, because the node would read the page cache instead
     /// of the disk.
-    fn fail_with(&mut self, context: &Context, standing: &Standing, error: StoreError) -> StoreError {
-        tracing::error!(upload = %standing.id(), %error, "cannot write an upload to the disk; the upload is cancelled");
+    fn fail_with(&mut self, context: &Context, live_status: &LiveStatus, error: StoreError) -> StoreError {
+        tracing::error!(upload = %live_status.id(), %error, "cannot write an upload to the disk; the upload is cancelled");
         self.data = None;
         self.sealed = None;
         self.failed = Some(error.clone());
         // Cleaning up is optional here; cancelling the upload tries it again and reports errors.
-        let _ = remove_files(context, standing);
+        let _ = remove_files(context, live_status);
         error
     }
 }
 
-/// Syncs a record. For the `first` record, also syncs the names of the state file and its directory.
-fn sync_record(context: &Context, id: &UploadId, file: &dyn DiskFile, first: bool) -> io::Result<()> {
+/// Syncs a record. If it `is_first`, also syncs the names of the state file and its directory.
+fn sync_record(context: &Context, id: &UploadId, file: &dyn DiskFile, is_first: bool) -> io::Result<()> {
     file.sync_data()?;
-    if first {
+    if is_first {
         context.disk().sync_dir(&context.layout.upload(id))?;
         context.disk().sync_dir(&context.layout.uploads())?;
     }
@@ -264,8 +288,8 @@ fn sync_record(context: &Context, id: &UploadId, file: &dyn DiskFile, first: boo
 }
 
 /// Deletes all files of an upload without syncing. If they return after a power failure, they expire again.
-pub(crate) fn remove_files(context: &Context, standing: &Standing) -> io::Result<()> {
-    let id = standing.id();
+pub(crate) fn remove_files(context: &Context, live_status: &LiveStatus) -> io::Result<()> {
+    let id = live_status.id();
     // Remove the state file first: without it the upload is never resumed.
     match context.disk().remove(&context.layout.state(id)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),

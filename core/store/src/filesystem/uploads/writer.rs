@@ -18,7 +18,7 @@ use crate::upload::UploadWriter;
 const COPY_BELOW_BYTES: usize = 8 * 1024;
 
 /// What a job did with its bytes.
-enum Job {
+enum JobOutcome {
     Written,
     /// The bytes were not written: the disk has no room unless caches free some.
     Returned(Vec<Bytes>),
@@ -35,11 +35,11 @@ pub(crate) struct FilesystemWriter {
     waiting_bytes: usize,
     /// Small pieces that follow `waiting`.
     small: BytesMut,
-    running: Option<oneshot::Receiver<Result<Job, StoreError>>>,
+    running: Option<oneshot::Receiver<Result<JobOutcome, StoreError>>>,
     /// Whether the last job returned its bytes.
     needs_room: bool,
     /// Whether bytes were written that no record covers yet.
-    unrecorded: bool,
+    has_unrecorded_bytes: bool,
     failed: Option<StoreError>,
     /// Whether dropping the writer spawns a task that writes the buffered bytes. False for the writer of that task.
     keeps_rest: bool,
@@ -47,7 +47,7 @@ pub(crate) struct FilesystemWriter {
 
 impl FilesystemWriter {
     pub(crate) fn new(context: Arc<Context>, session: Arc<Session>, generation: u64) -> Self {
-        let offset = session.standing.offset();
+        let offset = session.live_status.offset();
         Self {
             context,
             session,
@@ -58,7 +58,7 @@ impl FilesystemWriter {
             small: BytesMut::new(),
             running: None,
             needs_room: false,
-            unrecorded: false,
+            has_unrecorded_bytes: false,
             failed: None,
             keeps_rest: true,
         }
@@ -72,13 +72,13 @@ impl FilesystemWriter {
                 return;
             }
         }
-        self.gather();
+        self.queue_small_pieces();
         if bytes.len() >= COPY_BELOW_BYTES {
             self.waiting.push_back(bytes);
         }
     }
 
-    fn gather(&mut self) {
+    fn queue_small_pieces(&mut self) {
         if !self.small.is_empty() {
             self.waiting.push_back(self.small.split().freeze());
         }
@@ -86,7 +86,7 @@ impl FilesystemWriter {
 
     /// Takes the bytes for the next job from the buffer.
     fn next_batch(&mut self) -> Vec<Bytes> {
-        self.gather();
+        self.queue_small_pieces();
         let mut batch = Vec::with_capacity(self.waiting.len());
         let mut room = WRITE_BYTES;
         while room > 0 {
@@ -101,9 +101,9 @@ impl FilesystemWriter {
         batch
     }
 
-    /// Waits for the previous job, then starts the next one.
-    async fn start(&mut self, last: bool) -> Result<(), StoreError> {
-        self.finish().await?;
+    /// Waits for the previous job, then starts the next one. A job that `is_last` also records the progress.
+    async fn start_job(&mut self, is_last: bool) -> Result<(), StoreError> {
+        self.finish_job().await?;
         let mut allocation = None;
         if self.needs_room {
             allocation = Some(self.context.allocate(self.waiting_bytes.min(WRITE_BYTES) as u64).await?);
@@ -118,15 +118,15 @@ impl FilesystemWriter {
         let generation = self.generation;
         let work = move || {
             let allocation = allocation.or_else(|| context.try_allocate(length).ok());
-            let result = if session.standing.is_fenced(generation) {
+            let result = if session.live_status.is_fenced(generation) {
                 Err(StoreError::Fenced)
             } else if allocation.is_none() && length > 0 {
-                Ok(Job::Returned(batch))
+                Ok(JobOutcome::Returned(batch))
             } else {
                 session
                     .work(&context, &mut stage)
-                    .and_then(|work| work.take(&context, &session.standing, &batch, last))
-                    .map(|()| Job::Written)
+                    .and_then(|work| work.append(&context, &session.live_status, &batch, is_last))
+                    .map(|()| JobOutcome::Written)
             };
             drop(allocation);
             drop(stage);
@@ -135,17 +135,17 @@ impl FilesystemWriter {
         };
         self.context.runtime.spawn.spawn_blocking("write an upload", Box::new(work));
         self.running = Some(running);
-        self.unrecorded = !last;
+        self.has_unrecorded_bytes = !is_last;
         Ok(())
     }
 
-    async fn finish(&mut self) -> Result<(), StoreError> {
+    /// Waits for the running job. Bytes that it returns go back to the front of the buffer.
+    async fn finish_job(&mut self) -> Result<(), StoreError> {
         let Some(running) = &mut self.running else { return Ok(()) };
         let result = running.await;
         self.running = None;
-        if let Job::Returned(batch) =
-            result.unwrap_or_else(|_| Err(StoreError::Io("the node is stopping".into())))?
-        {
+        let outcome = result.unwrap_or_else(|_| Err(StoreError::Io("the node is stopping".into())))?;
+        if let JobOutcome::Returned(batch) = outcome {
             self.needs_room = true;
             for bytes in batch.into_iter().rev() {
                 self.waiting_bytes += bytes.len();
@@ -158,16 +158,16 @@ impl FilesystemWriter {
     /// Writes all buffered bytes and records the progress.
     async fn drain(&mut self) -> Result<(), StoreError> {
         loop {
-            self.finish().await?;
-            if self.waiting_bytes == 0 && !self.unrecorded {
+            self.finish_job().await?;
+            if self.waiting_bytes == 0 && !self.has_unrecorded_bytes {
                 return Ok(());
             }
-            self.start(self.waiting_bytes <= WRITE_BYTES).await?;
+            self.start_job(self.waiting_bytes <= WRITE_BYTES).await?;
         }
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        if self.session.standing.is_fenced(self.generation) {
+        if self.session.live_status.is_fenced(self.generation) {
             return Err(StoreError::Fenced);
         }
         self.failed.clone().map_or(Ok(()), Err)
@@ -188,7 +188,7 @@ impl UploadWriter for FilesystemWriter {
             self.push(bytes);
         }
         while self.waiting_bytes >= WRITE_BYTES {
-            let started = self.start(false).await;
+            let started = self.start_job(false).await;
             started.inspect_err(|error| self.failed = Some(error.clone()))?;
         }
         Ok(())
@@ -198,14 +198,14 @@ impl UploadWriter for FilesystemWriter {
         self.check()?;
         let drained = self.drain().await;
         drained.inspect_err(|error| self.failed = Some(error.clone()))?;
-        Ok(self.session.standing.offset())
+        Ok(self.session.live_status.offset())
     }
 }
 
 impl Drop for FilesystemWriter {
     /// Keeps the bytes of a client that disconnected, unless another request took over the upload.
     fn drop(&mut self) {
-        let has_rest = self.waiting_bytes > 0 || self.unrecorded;
+        let has_rest = self.waiting_bytes > 0 || self.has_unrecorded_bytes;
         if !self.keeps_rest || !has_rest || self.check().is_err() {
             return;
         }
@@ -214,7 +214,7 @@ impl Drop for FilesystemWriter {
         rest.waiting = std::mem::take(&mut self.waiting);
         rest.small = std::mem::take(&mut self.small);
         rest.waiting_bytes = self.waiting_bytes;
-        rest.unrecorded = self.unrecorded;
+        rest.has_unrecorded_bytes = self.has_unrecorded_bytes;
         rest.running = self.running.take();
         self.context.runtime.spawn("keep the rest of an upload", async move {
             if let Err(error) = rest.drain().await {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::upload::{UploadId, UploadStatus};
 
 /// The live status of one upload, in atomics, so that reading it needs no lock.
-pub(crate) struct Standing {
+pub(crate) struct LiveStatus {
     /// The status when the upload was loaded; the current offset and time are in the fields below.
     begun: UploadStatus,
     /// Counts how often the upload was taken over: writers with a lower number are refused.
@@ -13,16 +13,16 @@ pub(crate) struct Standing {
     offset: AtomicU64,
     touched_ms: AtomicU64,
     /// Whether the data was checked, so that the offset is correct.
-    awake: AtomicBool,
+    is_checked: AtomicBool,
 }
 
-impl Standing {
-    pub(crate) fn new(status: UploadStatus, awake: bool) -> Self {
+impl LiveStatus {
+    pub(crate) fn new(status: UploadStatus, is_checked: bool) -> Self {
         Self {
             generation: AtomicU64::new(0),
             offset: AtomicU64::new(status.offset),
             touched_ms: AtomicU64::new(status.touched_ms),
-            awake: AtomicBool::new(awake),
+            is_checked: AtomicBool::new(is_checked),
             begun: status,
         }
     }
@@ -49,14 +49,14 @@ impl Standing {
         self.touched_ms.store(now_ms, Ordering::Release);
     }
 
-    pub(crate) fn is_awake(&self) -> bool {
-        self.awake.load(Ordering::Acquire)
+    pub(crate) fn is_checked(&self) -> bool {
+        self.is_checked.load(Ordering::Acquire)
     }
 
     /// Notes that the data was checked, and `offset` bytes are correct.
-    pub(crate) fn wake(&self, offset: u64) {
+    pub(crate) fn set_checked(&self, offset: u64) {
         self.offset.store(offset, Ordering::Release);
-        self.awake.store(true, Ordering::Release);
+        self.is_checked.store(true, Ordering::Release);
     }
 
     /// Fences all previous writers, and returns the generation of the next writer.
