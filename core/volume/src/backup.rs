@@ -48,25 +48,28 @@ impl VolumeStorage for Engine {
             size: entry.volume.size,
             used: exports
                 .iter()
-                .filter(|export| export.0 == *name)
-                .fold(entry.base.root.used, |most, export| most.max(export.1)),
+                .filter(|export| export.volume == *name)
+                .map(|export| export.used)
+                .fold(entry.base.root.used, u64::max),
         };
         self.storage.state.borrow().catalog().volumes.iter().map(size).collect()
     }
 
     fn problems(&self) -> Vec<String> {
         let storage = &self.storage;
-        let stuck = self.devices.all().into_iter().filter_map(|device| Some((device.backlog().1?, device)));
-        let mut problems: Vec<_> = stuck
-            .map(|(why, device)| {
-                format!("the log of the volume {} is not compacted: {why}", device.fence.name)
-            })
-            .collect();
+        let mut problems = Vec::new();
+        for device in self.devices.all() {
+            if let Some(why) = device.log_status().problem {
+                problems.push(format!("the log of the volume {} is not compacted: {why}", device.fence.name));
+            }
+        }
         let (lacking, damaged) =
             (storage.lacking.lock().by_volume.clone(), storage.store.damaged().len() as u64);
         let count = lacking.values().sum::<u64>().max(damaged);
         let mut names: Vec<_> = lacking.keys().take(NAMES_MAX).map(VolumeName::as_str).collect();
-        names.extend((lacking.len() > NAMES_MAX).then_some("and others"));
+        if lacking.len() > NAMES_MAX {
+            names.push("and others");
+        }
         let names = if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
         let fix = match storage.replicas() {
             Some(_) => "this member copies them from the others, and needs them until then",
@@ -94,7 +97,7 @@ impl Engine {
         let has_quorum = storage.catch_up().await.is_ok();
         let live = storage.state.borrow().catalog().clone();
         if !has_quorum
-            && (!live.volumes.is_empty() || storage.replicas().is_some_and(|all| all.has_catalog()))
+            && (!live.volumes.is_empty() || storage.replicas().is_some_and(|replicas| replicas.has_catalog()))
         {
             let why = "this member has no quorum, so it cannot tell whether there are any that it lacks";
             result.left_out.push(("the latest changes of volumes".to_owned(), why.to_owned()));
@@ -103,8 +106,9 @@ impl Engine {
         }
         let directory = storage.settings.directory.join(BACKUPS).join(hex_id(&*runtime.entropy, 8));
         let disk = runtime.disk.clone();
-        let place = directory.clone();
-        let begin = move || disk.create_dir_all(&place).and_then(|()| lock_directory(&*disk, &place));
+        let job_directory = directory.clone();
+        let begin =
+            move || disk.create_dir_all(&job_directory).and_then(|()| lock_directory(&*disk, &job_directory));
         let locked = runtime.blocking("volumes-backup", begin).await??;
         result.lock =
             Some(locked.ok_or_else(|| Error::Unavailable("the node is busy: try again".to_owned()))?);
@@ -112,7 +116,9 @@ impl Engine {
         let mut catalog = Catalog { signers: live.signers, ..Catalog::default() };
         for name in live.volumes.into_keys() {
             match self.link_volume(&name, &frozen, &mut result.left_out).await {
-                Ok(entry) => drop(catalog.volumes.insert(name, entry)),
+                Ok(entry) => {
+                    catalog.volumes.insert(name, entry);
+                }
                 Err(Error::Unknown(_)) => {}
                 Err(error) => result.left_out.push((format!("the volume {name}"), error.to_string())),
             }
@@ -189,7 +195,7 @@ impl Storage {
             self.runtime.clock.sleep(ABANDONED_AFTER).await;
             let disk = self.runtime.disk.clone();
             let backups = self.settings.directory.join(BACKUPS);
-            let look = move || {
+            let remove_abandoned = move || {
                 let mut now_unlocked = Vec::new();
                 for directory in directories_in(&*disk, &backups)?.into_iter().map(|name| backups.join(name))
                 {
@@ -201,8 +207,8 @@ impl Storage {
                 }
                 Ok::<_, io::Error>(now_unlocked)
             };
-            let Ok(looked) = self.runtime.blocking("volumes-backup", look).await else { return };
-            unlocked = looked.unwrap_or_else(|error| {
+            let Ok(outcome) = self.runtime.blocking("volumes-backup", remove_abandoned).await else { return };
+            unlocked = outcome.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot remove what an interrupted backup has left; retrying");
                 Vec::new()
             });
@@ -220,12 +226,12 @@ pub async fn hold_frozen(runtime: &Runtime, directory: &Path) -> Result<Arc<dyn 
     let until = runtime.clock.monotonic() + ABANDONED_AFTER;
     loop {
         let disk = runtime.disk.clone();
-        let place = directory.to_owned();
-        let take = move || {
-            let locked = lock_directory(&*disk, &place)?;
-            disk.stat(&place.join(CATALOG_FILE)).map(|_| locked)
+        let job_directory = directory.to_owned();
+        let try_lock = move || {
+            let locked = lock_directory(&*disk, &job_directory)?;
+            disk.stat(&job_directory.join(CATALOG_FILE)).map(|_| locked)
         };
-        let why = match runtime.blocking("volumes-backup", take).await? {
+        let why = match runtime.blocking("volumes-backup", try_lock).await? {
             Ok(Some(locked)) => return Ok(locked),
             Ok(None) if runtime.clock.monotonic() < until => {
                 runtime.clock.sleep(RETRY_AFTER).await;
@@ -304,8 +310,10 @@ pub fn keep_state(disk: &dyn Disk, from: &Origin, to: &Path) -> Result<(), Error
 /// # Errors
 /// If the catalog cannot be read, or `to` cannot be written.
 pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool) -> Result<Copied, Error> {
-    let read = |from: &Origin| from.catalog(&**disk);
-    let catalog = from.map(read).transpose()?.flatten();
+    let catalog = match from {
+        Some(origin) => origin.catalog(&**disk)?,
+        None => None,
+    };
     let mut copied = Copied::default();
     if catalog.is_none() && disk.stat(to).is_err() {
         return Ok(copied);
@@ -313,7 +321,7 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
     let catalog = catalog.unwrap_or_default();
     let source = Store::new(disk.clone(), from.map_or(to, |from| &from.directory));
     let target = Store::new(disk.clone(), to);
-    target.list(true)?;
+    target.remove_unfinished_and_list()?;
     for (name, entry) in &catalog.volumes {
         let mut copy_file = |file: ChunkId, quick: bool| -> io::Result<()> {
             if target.has(file) && (quick || target.get(file).is_ok()) {
@@ -325,10 +333,9 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
                     target.put(file, &bytes)?;
                 }
                 Err(error) => {
-                    let why = if let ReadError::Other(error) = error {
-                        error.to_string()
-                    } else {
-                        "it is missing or damaged".to_owned()
+                    let why = match error {
+                        ReadError::Other(error) => error.to_string(),
+                        ReadError::Lacking(_) => "it is missing or damaged".to_owned(),
                     };
                     copied.left_out.push((format!("the chunk {file} of the volume {name}"), why));
                 }
@@ -347,6 +354,8 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
         copied.volumes += 1;
         copied.bytes += entry.base.root.used;
     }
+
+    // Replace the catalog. The old one becomes the previous state, unless there is one already.
     target.sync()?;
     create_dir_durable(&**disk, to)?;
     let path = to.join(CATALOG_FILE);
@@ -391,9 +400,10 @@ pub fn remove_earlier(
         }
     }
     store.set_collecting(true);
-    Ok(store
-        .list(true)?
-        .into_iter()
-        .filter(|file| !used.contains(file))
-        .try_for_each(|file| store.delete(file))?)
+    for file in store.remove_unfinished_and_list()? {
+        if !used.contains(&file) {
+            store.delete(file)?;
+        }
+    }
+    Ok(())
 }

@@ -227,6 +227,7 @@ pub(crate) struct Catalog {
     pub(crate) staged: BTreeMap<VolumeName, (Root, u64)>,
     /// The public keys of the nodes that have made snapshots.
     pub(crate) signers: BTreeSet<String>,
+    /// The ids of the nodes whose own catalog was imported.
     pub(crate) imported: BTreeSet<String>,
     /// Set in the saved state of a member that keeps the files of that state. Earlier releases did not.
     #[serde(default)]
@@ -255,10 +256,13 @@ impl Catalog {
 
     pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
         let (mut catalog, mut raw) = envelope::decode::<Self>(bytes)?;
-        for CatalogEntry { tail, .. } in
-            catalog.volumes.values_mut().filter(|entry| entry.tail.open_bytes > 0)
-        {
-            tail.open.push((tail.open_bytes <= raw.len()).then(|| raw.split_to(tail.open_bytes))?);
+        for CatalogEntry { tail, .. } in catalog.volumes.values_mut() {
+            if tail.open_bytes > raw.len() {
+                return None;
+            }
+            if tail.open_bytes > 0 {
+                tail.open.push(raw.split_to(tail.open_bytes));
+            }
         }
         Some(catalog)
     }
@@ -310,11 +314,15 @@ impl Catalog {
         match command {
             Command::Nothing => {}
             Command::Stage { name, root, fence, at_ms } => {
-                fence.map(|fence| self.fenced(&fence)).transpose()?;
+                if let Some(fence) = fence {
+                    self.fenced(&fence)?;
+                }
                 self.staged.insert(name, (root, at_ms));
             }
             Command::Unstage { name, at_ms } => {
-                self.staged.retain(|other, (_, at)| (other, *at) != (&name, at_ms))
+                if self.staged.get(&name).is_some_and(|(_, staged_ms)| *staged_ms == at_ms) {
+                    self.staged.remove(&name);
+                }
             }
             Command::Create { volume, root } => {
                 require(!self.volumes.contains_key(&volume.name), Refusal::Exists)?;
@@ -359,7 +367,9 @@ impl Catalog {
             }
             Command::Renew { fence, member } => {
                 let lease = self.lease(&fence)?;
-                (lease.challenge, lease.is_local, lease.member) = (None, false, Some(member));
+                lease.challenge = None;
+                lease.is_local = false;
+                lease.member = Some(member);
             }
             Command::Append(fence) => self.fenced(&fence)?.tail.append(raw)?,
             Command::Checkpoint { fence, base, after } => {
@@ -378,7 +388,9 @@ impl Catalog {
                 self.fenced(&fence)?.lease = None;
                 self.staged.remove(&fence.name);
             }
-            Command::Trust { key } => drop(self.signers.insert(key)),
+            Command::Trust { key } => {
+                self.signers.insert(key);
+            }
             Command::Import { node } => self.import(node, Self::decode(&raw).ok_or(Refusal::Unknown)?),
         }
         Ok(())
@@ -389,13 +401,13 @@ impl Catalog {
         self.staged.remove(&claim.fence.name);
         let token = self.next_number();
         let entry = self.entry(&claim.fence.name)?;
-        let own = entry.lease.take().filter(|lease| lease.node.id == claim.node.id);
+        let previous_own = entry.lease.take().filter(|lease| lease.node.id == claim.node.id);
         entry.token = token;
         entry.lease = Some(Lease {
             node: claim.node,
             member,
-            since: own.as_ref().map_or(token, |own| own.since),
-            is_local: member.is_none() || own.is_some_and(|own| own.is_local),
+            since: previous_own.as_ref().map_or(token, |lease| lease.since),
+            is_local: member.is_none() || previous_own.is_some_and(|lease| lease.is_local),
             is_released: false,
             challenge: None,
         });
@@ -423,8 +435,9 @@ impl Catalog {
     /// The open records of a volume, if they are to become a file now.
     pub(crate) fn due_to_seal(&self, name: &VolumeName) -> Option<Vec<Bytes>> {
         let tail = &self.volumes.get(name)?.tail;
-        let all: usize = self.volumes.values().map(|entry| entry.tail.open_bytes).sum();
-        let is_due = tail.open_bytes >= SEAL_BYTES || tail.open_bytes > 0 && all >= 8 * SEAL_BYTES;
+        let total_open_bytes: usize = self.volumes.values().map(|entry| entry.tail.open_bytes).sum();
+        let is_total_too_large = tail.open_bytes > 0 && total_open_bytes >= 8 * SEAL_BYTES;
+        let is_due = tail.open_bytes >= SEAL_BYTES || is_total_too_large;
         is_due.then(|| tail.open.clone())
     }
 
@@ -432,7 +445,8 @@ impl Catalog {
     pub(crate) fn seal(&mut self, name: &VolumeName, file: ChunkId) {
         if let Ok(CatalogEntry { tail, .. }) = self.entry(name) {
             tail.sealed.push((file, tail.end));
-            (tail.open, tail.open_bytes) = (Vec::new(), 0);
+            tail.open = Vec::new();
+            tail.open_bytes = 0;
         }
     }
 

@@ -55,11 +55,13 @@ pub fn check(
     let mut checked = Checked::default();
     let catalog = read_catalog(&**disk, &directory.join(CATALOG_FILE))?;
     let is_member = catalog.is_none();
-    let present = if is_member { store.list(false)? } else { Vec::new() };
+    let present = if is_member { store.list()? } else { Vec::new() };
     let unreadable =
         || Error::Failed("the saved catalog of volumes is damaged, or of a later release".to_owned());
     let saved = saved.map(|state| Catalog::decode(state).ok_or_else(unreadable)).transpose()?;
     let catalog = catalog.or(saved.filter(|saved| saved.keeps_files));
+
+    // Find the files to verify, each with the volumes that need it.
     let mut needed: BTreeMap<ChunkId, Vec<VolumeName>> =
         present.into_iter().map(|file| (file, Vec::new())).collect();
     for (name, entry) in catalog.iter().flat_map(|catalog| &catalog.volumes) {
@@ -70,9 +72,13 @@ pub fn check(
             .flat_map(|page| page.files().collect::<Vec<_>>());
         for file in pages.chain(chunks).chain(entry.tail.files()) {
             let volumes = needed.entry(file).or_default();
-            volumes.extend((volumes.last() != Some(name)).then(|| name.clone()));
+            if volumes.last() != Some(name) {
+                volumes.push(name.clone());
+            }
         }
     }
+
+    // Verify those files.
     for (id, volumes) in needed {
         checked.files += 1;
         match store.get(id) {
@@ -88,6 +94,8 @@ pub fn check(
             }
         }
     }
+
+    // Verify the logs.
     for lease in LeaseFile::read_all(&**disk, &directory.join(LOGS))? {
         let lease = match lease {
             Ok(lease) => lease,

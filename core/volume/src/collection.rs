@@ -13,7 +13,7 @@ use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::error::Error;
 use crate::lease_file::{LeaseFile, directories_in, lock_directory};
 use crate::storage::{Lacking, Storage, read_catalog};
-use crate::store::{Pin, ReadError};
+use crate::store::{Pin, Pinned, ReadError};
 
 /// The maximum number of lacking files that one collection returns.
 const LACKING_MAX: usize = 10_000;
@@ -27,7 +27,7 @@ const SAVE_BYTES: u64 = 4 * FILE_BYTES_MAX as u64;
 /// A running collection. Files that are used meanwhile stay.
 struct Collection {
     storage: Arc<Storage>,
-    _alone: OwnedMutexGuard<()>,
+    _collecting: OwnedMutexGuard<()>,
 }
 
 impl Drop for Collection {
@@ -54,12 +54,19 @@ impl Marks<'_> {
     fn mark_files(&mut self, files: impl IntoIterator<Item = ChunkId>) -> u64 {
         let mut count = 0;
         for file in files {
-            let position = self.files.binary_search(&file).inspect(|position| self.is_used[*position] = true);
-            // Check the disk too: the file may have been stored since the files were listed.
-            let is_missing = || self.storage.runtime.disk.stat(&self.storage.store.path(file)).is_err();
-            if position.is_err() && is_missing() || self.damaged.contains(&file) {
+            let is_missing = match self.files.binary_search(&file) {
+                Ok(position) => {
+                    self.is_used[position] = true;
+                    false
+                }
+                // Check the disk too: the file may have been stored since the files were listed.
+                Err(_) => self.storage.runtime.disk.stat(&self.storage.store.path(file)).is_err(),
+            };
+            if is_missing || self.damaged.contains(&file) {
                 count += 1;
-                self.lacking.extend((self.lacking.len() < LACKING_MAX).then_some(file));
+                if self.lacking.len() < LACKING_MAX {
+                    self.lacking.insert(file);
+                }
             }
         }
         count
@@ -93,7 +100,7 @@ impl Storage {
     /// Deletes the files and logs that nothing uses, and returns files that are in use but missing or damaged.
     pub(crate) async fn collect(self: &Arc<Self>) -> Result<Vec<ChunkId>, Error> {
         let collection =
-            Collection { _alone: self.collecting.clone().lock_owned().await, storage: self.clone() };
+            Collection { _collecting: self.collecting.clone().lock_owned().await, storage: self.clone() };
         let mark = move || {
             collection.storage.store.set_collecting(true);
             collection.storage.find_unused().map(|found| (collection, found))
@@ -124,7 +131,7 @@ impl Storage {
 
     /// The files that are surely unused, and those that are lacking. Blocks.
     fn find_unused(&self) -> Result<(Vec<ChunkId>, Vec<ChunkId>), Error> {
-        let files = self.store.list(false)?;
+        let files = self.store.list()?;
         let (is_complete, new_roots, volumes, staged, pinned) = {
             let state = self.state.borrow();
             let volumes = state.catalog().volumes.values().map(|entry| {
@@ -151,15 +158,20 @@ impl Storage {
         let mut by_volume = BTreeMap::new();
         let mut roots = Vec::new();
         for (entry, tail) in volumes {
-            let of_root = marks.mark_root(&entry.base.root)?;
-            let count = of_root + marks.mark_files(tail);
-            by_volume.extend((count > 0).then(|| (entry.volume.name.clone(), count)));
-            roots.push((entry, of_root == 0));
+            let lacking_in_root = marks.mark_root(&entry.base.root)?;
+            let count = lacking_in_root + marks.mark_files(tail);
+            if count > 0 {
+                by_volume.insert(entry.volume.name.clone(), count);
+            }
+            let is_whole = lacking_in_root == 0;
+            roots.push((entry, is_whole));
         }
-        staged.iter().try_for_each(|root| marks.mark_root(root).map(drop))?;
+        for root in &staged {
+            marks.mark_root(root)?;
+        }
         // Take the lacking files before the pins are marked: a pin may name a file that is not written yet.
         let lacking = std::mem::take(&mut marks.lacking);
-        for (root, files) in pinned {
+        for Pinned { root, files } in pinned {
             marks.mark_root(&root)?;
             marks.mark_files(files);
         }
@@ -179,22 +191,21 @@ impl Storage {
         let mut whole = Catalog::default();
         let has_room = self.runtime.budget.available(Priority::Volume) > 0;
         for (current, is_whole) in roots {
-            let earlier = before.volumes.get(&current.volume.name);
-            let kept = match earlier.filter(|earlier| has_room && earlier.volume.id == current.volume.id) {
-                _ if is_whole => current,
-                Some(earlier) => {
-                    // A lost page of an earlier root must not stop the collection.
-                    let is_complete = marks.is_complete;
-                    let lacking = marks.mark_root(&earlier.base.root)?;
-                    marks.is_complete = is_complete;
-                    if lacking > 0 {
-                        continue;
-                    }
-                    earlier.clone()
-                }
-                None => continue,
-            };
-            whole.volumes.insert(kept.volume.name.clone(), kept);
+            if is_whole {
+                whole.volumes.insert(current.volume.name.clone(), current);
+                continue;
+            }
+            let Some(earlier) = before.volumes.get(&current.volume.name) else { continue };
+            if !has_room || earlier.volume.id != current.volume.id {
+                continue;
+            }
+            // A lost page of an earlier root must not stop the collection.
+            let is_complete = marks.is_complete;
+            let lacking = marks.mark_root(&earlier.base.root)?;
+            marks.is_complete = is_complete;
+            if lacking == 0 {
+                whole.volumes.insert(earlier.volume.name.clone(), earlier.clone());
+            }
         }
         if whole.encode() == before.encode() {
             return Ok(());
@@ -204,7 +215,11 @@ impl Storage {
             create_dir_durable(&*self.runtime.disk, &self.settings.directory)?;
             write_file_durable(&*self.runtime.disk, &path, &whole.encode(), true)
         });
-        Ok(written.or_else(|error| if has_room { Err(error) } else { Ok(()) })?)
+        // On a full disk the write may fail, and the collection must go on.
+        if has_room {
+            written?;
+        }
+        Ok(())
     }
 
     /// Reads the catalog in `WHOLE_FILE`. Blocks.
@@ -219,7 +234,7 @@ impl Storage {
     pub(crate) async fn earlier_whole_root(self: &Arc<Self>, current: &CatalogEntry) -> Option<(Root, Pin)> {
         self.replicas()?;
         let this = self.clone();
-        let _alone = self.collecting.lock().await;
+        let _collecting = self.collecting.lock().await;
         let mut whole = self.runtime.blocking("volumes-read", move || this.whole_roots()).await.ok()?;
         let CatalogEntry { volume, base, .. } = whole.volumes.remove(&current.volume.name)?;
         let is_earlier =
@@ -239,9 +254,8 @@ impl Storage {
             }
             state.catalog().volumes.values().filter_map(LeaseFile::of).map(|file| file.directory()).collect()
         };
-        for directory in
-            directories.iter().filter(|name| !leased.contains(*name)).map(|name| self.logs().join(name))
-        {
+        for name in directories.iter().filter(|name| !leased.contains(*name)) {
+            let directory = self.logs().join(name);
             if let Some(_locked) = lock_directory(disk, &directory)? {
                 remove_tree(disk, &directory)?;
             }

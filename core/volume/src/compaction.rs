@@ -118,12 +118,14 @@ impl Writer<'_> {
     async fn pack(&self, draft: &mut Draft, blocks: Vec<u32>) -> Result<Vec<ChunkId>, Error> {
         let packs = || blocks.chunks(CHUNK_BLOCKS as usize);
         let runs = |pack: &[u32]| {
-            let runs = pack.chunk_by(|one, next| one + 1 == *next);
+            let runs = pack.chunk_by(|block, next| block + 1 == *next);
             runs.map(|run| run[0]..run[0] + run.len() as u32).collect()
         };
         let writing: Vec<_> = packs().map(|pack| self.store(runs(pack))).collect();
         let files: Vec<_> = stream::iter(writing).buffered(CHUNKS_AT_ONCE).try_collect().await?;
-        packs().zip(&files).for_each(|(pack, file)| draft.add_pack(pack, *file));
+        for (pack, file) in packs().zip(&files) {
+            draft.add_pack(pack, *file);
+        }
         Ok(files.into_iter().flatten().map(|(id, _)| id).collect())
     }
 }
@@ -132,16 +134,15 @@ impl Storage {
     /// The policy that all members understand: [`Policy::Patch`] if all can read patches, or if patches exist already.
     pub(crate) fn common_policy(&self) -> Policy {
         let has_patches = self.state.borrow().catalog().has_patches;
-        let is_understood = has_patches || self.replicas().is_none_or(|replicas| replicas.all_read_patches());
-        if is_understood { Policy::Patch } else { Policy::WholeChunks }
+        let may_patch = has_patches || self.replicas().is_none_or(|replicas| replicas.all_read_patches());
+        if may_patch { Policy::Patch } else { Policy::WholeChunks }
     }
 
     /// Plans the next compaction step of a lease holder, limited by the free space on its disk.
     pub(crate) async fn next_step(&self, old: &Root, mut unmerged: BTreeSet<u32>) -> Result<Step, Error> {
         let budget = self.runtime.budget.clone();
-        let measure =
-            move || [Priority::Volume, Priority::Compaction].map(|priority| budget.available(priority));
-        let [for_growth, for_compaction] = self.runtime.blocking("volumes-space", measure).await?;
+        let measure = move || (budget.available(Priority::Volume), budget.available(Priority::Compaction));
+        let (for_growth, for_compaction) = self.runtime.blocking("volumes-space", measure).await?;
         let usual = self.settings.compact_bytes / 2;
         let mut policy = self.common_policy();
         if policy == Policy::Patch && for_growth < usual {
@@ -159,19 +160,20 @@ impl Storage {
         newer: &Extents,
         step: Step,
     ) -> Result<Compacted, Error> {
-        let Step { policy, allowance, unmerged: mut numbers } = step;
+        let Step { policy, allowance, unmerged: mut page_numbers } = step;
         let pin = self.store.pin(Root::default(), Vec::new());
         let writer = Writer { storage: self, old: Arc::new(old.clone()), newer, pin: pin.clone() };
         let mut pages = BTreeMap::from_iter(old.pages.clone());
         let mut used = old.used;
         let mut new = Vec::new();
-        let mut allowance = Allowance { blocks: allowance / BLOCK_BYTES, has_refused: false };
+        let mut allowance = Allowance { blocks: allowance / BLOCK_BYTES, has_deferred_work: false };
         let mut unmerged = BTreeSet::new();
         for extent in newer.iter() {
-            numbers.extend(extent.blocks.start / PAGE_BLOCKS..=(extent.blocks.end - 1) / PAGE_BLOCKS);
+            page_numbers.extend(extent.blocks.start / PAGE_BLOCKS..=(extent.blocks.end - 1) / PAGE_BLOCKS);
         }
-        for number in numbers {
+        for number in page_numbers {
             let extents = newer.find(&(number * PAGE_BLOCKS..(number + 1) * PAGE_BLOCKS));
+            // Once the allowance has run out, the pages that the log does not change wait for a later step.
             if extents.is_empty() && !unmerged.is_empty() {
                 unmerged.insert(number);
                 continue;
@@ -183,16 +185,25 @@ impl Storage {
             let page = before.clone();
             let mut draft =
                 self.runtime.blocking("volumes-plan", move || Draft::new(number, &page, &extents)).await?;
+
+            // Rewrite the chunks that are worth it, and put the other changed blocks into packs.
             let chunks = draft.chunks_to_rewrite(policy, &mut allowance);
             new.extend(writer.rewrite(&mut draft, chunks, policy).await?);
             let mut emptied = Vec::new();
             for (pack, (id, _)) in draft.packs_to_empty(&mut allowance) {
                 // A pack that is lost must not stop the compaction of other blocks.
-                emptied.extend(self.with_files(move |store| store.get(id)).await.map(|_| pack));
+                if self.with_files(move |store| store.get(id)).await.is_ok() {
+                    emptied.push(pack);
+                }
             }
-            let loose = draft.loosen(emptied);
-            new.extend(writer.pack(&mut draft, loose).await?);
-            unmerged.extend(std::mem::take(&mut allowance.has_refused).then_some(number));
+            let unpacked = draft.blocks_to_pack(emptied);
+            new.extend(writer.pack(&mut draft, unpacked).await?);
+            if allowance.has_deferred_work {
+                allowance.has_deferred_work = false;
+                unmerged.insert(number);
+            }
+
+            // Store the page if it has changed.
             let page = self.runtime.blocking("volumes-plan", move || draft.finish()).await?;
             if page == *before {
                 continue;
@@ -233,12 +244,12 @@ impl Storage {
             let log = log.clone();
             self.runtime.blocking("volumes-replay", move || append(&log, records)).await??;
         }
-        match log.last() == tail.end {
-            true => Ok(()),
-            false => {
-                Err(Error::Failed("the replicated log of a volume has a gap: restore a snapshot".to_owned()))
-            }
+        if log.last() != tail.end {
+            return Err(Error::Failed(
+                "the replicated log of a volume has a gap: restore a snapshot".to_owned(),
+            ));
         }
+        Ok(())
     }
 
     /// The root of a volume with its tail, for a node that does not hold its lease. The caller has pinned both.
@@ -251,19 +262,21 @@ impl Storage {
         // No lease refers to this directory, so garbage collection removes it if this call is cancelled.
         let directory = self.logs().join(hex_id(&*self.runtime.entropy, 16));
         let runtime = self.runtime.clone();
-        let place = directory.clone();
+        let job_directory = directory.clone();
         let open = move || {
-            create_dir_durable(&*runtime.disk, &place)?;
-            let lock = lock_directory(&*runtime.disk, &place)?;
+            create_dir_durable(&*runtime.disk, &job_directory)?;
+            let lock = lock_directory(&*runtime.disk, &job_directory)?;
             let lock = lock.ok_or_else(|| {
                 Error::Unavailable("garbage collection of volumes is running: try again".to_owned())
             })?;
-            Log::open(&runtime, &place, lock, base)
+            Log::open(&runtime, &job_directory, lock, base)
         };
         let log = Arc::new(self.runtime.blocking("volumes-open", open).await??);
         self.replay(&entry.tail, &log).await?;
         let mut extents = Extents::default();
-        log.find(&(0..u32::MAX)).into_iter().for_each(|extent| extents.insert(extent));
+        for extent in log.find(&(0..u32::MAX)) {
+            extents.insert(extent);
+        }
         let compacted = self.compact(&entry.base.root, &extents, step).await?;
         let disk = self.runtime.disk.clone();
         self.runtime

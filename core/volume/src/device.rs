@@ -28,7 +28,7 @@ use crate::store::Pin;
 
 /// How long a call waits for a quorum or for a chunk. One error makes ext4 read-only, so the wait outlasts the restart
 /// of a machine. It is limited because processes that wait for a disk cannot be killed.
-const PATIENCE: Duration = Duration::from_secs(120);
+const UNAVAILABLE_MAX: Duration = Duration::from_secs(120);
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -57,7 +57,7 @@ struct CompactionProgress {
 }
 
 #[derive(Clone, Default)]
-struct Life {
+struct Lifecycle {
     is_released: bool,
     ended: Option<Error>,
 }
@@ -68,13 +68,27 @@ struct PinnedBase {
     _pin: Pin,
 }
 
+/// The two places that have the blocks of an open volume.
+#[derive(Clone)]
+struct Parts {
+    log: Arc<Log>,
+    base: Arc<PinnedBase>,
+}
+
+/// The part of a log that awaits compaction.
+pub(crate) struct LogStatus {
+    pub(crate) bytes: u64,
+    /// Why the last compaction failed.
+    pub(crate) problem: Option<Error>,
+}
+
 pub(crate) struct OpenVolume {
     storage: Arc<Storage>,
     pub(crate) fence: Fence,
     /// The log and the base. `None` once the device has ended, so that a remaining handle does not keep the directory
     /// locked.
-    parts: Mutex<Option<(Arc<Log>, Arc<PinnedBase>)>>,
-    life: watch::Sender<Life>,
+    parts: Mutex<Option<Parts>>,
+    lifecycle: watch::Sender<Lifecycle>,
     progress: watch::Sender<CompactionProgress>,
     /// The last record that a quorum has. Held while more are sent, so that waiting syncs share the next command.
     replicated: tokio::sync::Mutex<u64>,
@@ -157,8 +171,8 @@ impl OpenVolume {
         let device = Arc::new(Self {
             storage: storage.clone(),
             fence: lease.fence.clone(),
-            parts: Mutex::new(Some((log, Arc::new(PinnedBase { lease, _pin: base_pin })))),
-            life: watch::Sender::default(),
+            parts: Mutex::new(Some(Parts { log, base: Arc::new(PinnedBase { lease, _pin: base_pin }) })),
+            lifecycle: watch::Sender::default(),
             progress: watch::Sender::new(CompactionProgress {
                 compacted: base,
                 ..CompactionProgress::default()
@@ -168,12 +182,12 @@ impl OpenVolume {
         });
         drop(pin);
         devices.0.lock().insert(device.fence.name.clone(), device.clone());
-        storage.runtime.spawn("volume keeper", device.clone().keep());
+        storage.runtime.spawn("volume keeper", device.clone().run_background_task());
         Ok(device)
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        self.life.borrow().ended.is_some()
+        self.lifecycle.borrow().ended.is_some()
     }
 
     /// Whether the volume may still be written through this device.
@@ -192,36 +206,38 @@ impl OpenVolume {
 
     /// Ends the device. Returns `why`, or the earlier reason if the device had ended already.
     fn end(&self, why: Error) -> Error {
-        let mut first = why.clone();
-        self.life.send_modify(|life| first = life.ended.get_or_insert(why).clone());
+        let mut first_reason = why.clone();
+        self.lifecycle.send_modify(|lifecycle| first_reason = lifecycle.ended.get_or_insert(why).clone());
         self.parts.lock().take();
         self.keep_room_for_compaction();
-        first
+        first_reason
     }
 
     fn check(&self) -> Result<(), Error> {
-        let life = self.life.borrow();
-        match &life.ended {
+        let lifecycle = self.lifecycle.borrow();
+        match &lifecycle.ended {
             Some(why) => Err(why.clone()),
-            None if life.is_released => Err(self.lease_lost()),
+            None if lifecycle.is_released => Err(self.lease_lost()),
             None => Ok(()),
         }
     }
 
-    fn parts(&self) -> Result<(Arc<Log>, Arc<PinnedBase>), Error> {
+    fn parts(&self) -> Result<Parts, Error> {
         let parts = self.parts.lock().clone();
         parts.ok_or_else(|| self.end(self.lease_lost()))
     }
 
-    /// The bytes of the log, and why it is not compacted.
-    pub(crate) fn backlog(&self) -> (u64, Option<Error>) {
-        (self.parts().map_or(0, |(log, _)| log.backlog().bytes), self.progress.borrow().problem.clone())
+    pub(crate) fn log_status(&self) -> LogStatus {
+        let bytes = self.parts().map_or(0, |parts| parts.log.backlog().bytes);
+        let problem = self.progress.borrow().problem.clone();
+        LogStatus { bytes, problem }
     }
 
     /// Runs work until the device ends.
     async fn while_open<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let mut life = self.life.subscribe();
-        let ended = async { life.wait_for(|life| life.ended.is_some()).await.ok()?.ended.clone() };
+        let mut lifecycle = self.lifecycle.subscribe();
+        let ended =
+            async { lifecycle.wait_for(|lifecycle| lifecycle.ended.is_some()).await.ok()?.ended.clone() };
         tokio::select! {
             biased;
             done = work => done,
@@ -229,8 +245,8 @@ impl OpenVolume {
         }
     }
 
-    /// Repeats work while the cluster is unavailable, for [`PATIENCE`].
-    async fn patiently<T, F: Future<Output = Result<T, Error>>>(
+    /// Repeats work while the cluster is unavailable, for [`UNAVAILABLE_MAX`].
+    async fn retry_while_unavailable<T, F: Future<Output = Result<T, Error>>>(
         &self,
         work: impl Fn() -> F,
     ) -> Result<T, Error> {
@@ -240,7 +256,7 @@ impl OpenVolume {
             loop {
                 match work().await {
                     Err(Error::Unavailable(why))
-                        if clock.monotonic() > *since.get_or_insert(clock.monotonic()) + PATIENCE =>
+                        if clock.monotonic() > *since.get_or_insert(clock.monotonic()) + UNAVAILABLE_MAX =>
                     {
                         let name = &self.fence.name;
                         return Err(Error::Failed(format!(
@@ -262,7 +278,7 @@ impl OpenVolume {
 
     fn size(&self) -> u64 {
         let known = self.storage.state.borrow().catalog().leased(&self.fence).map(|entry| entry.volume.size);
-        known.unwrap_or(0).max(self.parts().map_or(0, |(_, base)| base.lease.size))
+        known.unwrap_or(0).max(self.parts().map_or(0, |parts| parts.base.lease.size))
     }
 
     async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error> {
@@ -275,10 +291,10 @@ impl OpenVolume {
             return self.check().map(|()| Bytes::new());
         }
         let blocks = (offset / BLOCK_BYTES) as u32..end.div_ceil(BLOCK_BYTES) as u32;
-        let read = self.patiently(|| async {
+        let read = self.retry_while_unavailable(|| async {
             // Read the log before the base: a compaction replaces the base before it trims the log.
-            let newer = self.parts()?.0.find(&blocks);
-            let base = self.parts()?.1;
+            let newer = self.parts()?.log.find(&blocks);
+            let base = self.parts()?.base;
             let blocks = blocks.clone();
             self.storage.with_files(move |store| store.read(&base.lease.base.root, &newer, &blocks)).await
         });
@@ -304,14 +320,14 @@ impl OpenVolume {
             return Ok(());
         }
         let storage = self.storage.clone();
-        let log = self.parts()?.0;
+        let log = self.parts()?.log;
         let bytes = data.len() as u64;
         let backlog = log.backlog().bytes;
         let oldest = log.last().min(self.progress.borrow().compacted + 1);
         if backlog >= storage.settings.compact_bytes {
-            self.want(oldest);
+            self.request_compaction(oldest);
             if backlog >= 4 * storage.settings.compact_bytes {
-                self.patiently(|| self.compacted(oldest)).await?;
+                self.retry_while_unavailable(|| self.wait_until_compacted(oldest)).await?;
             }
         }
         let mut appended = self.write_record(log.clone(), blocks.clone(), data.clone(), None).await;
@@ -321,7 +337,7 @@ impl OpenVolume {
             // new chunks.
             if matches!(allocated, Err(Error::Full(_)))
                 && backlog > 0
-                && self.compacted(log.last()).await.is_ok()
+                && self.wait_until_compacted(log.last()).await.is_ok()
             {
                 allocated = self.allocate(&blocks).await;
             }
@@ -332,7 +348,7 @@ impl OpenVolume {
         }
         if matches!(appended, Err(Error::Full(_))) {
             // Request a compaction, which frees the space of overwritten blocks.
-            self.want(oldest);
+            self.request_compaction(oldest);
         }
         appended?;
         self.storage.counters.written_bytes.inc_by(bytes);
@@ -363,7 +379,7 @@ impl OpenVolume {
     }
 
     /// Asks the background task to compact the records up to `sequence`.
-    fn want(&self, sequence: u64) {
+    fn request_compaction(&self, sequence: u64) {
         self.progress.send_if_modified(|progress| {
             let is_more = sequence > progress.wanted;
             progress.wanted = progress.wanted.max(sequence);
@@ -372,32 +388,36 @@ impl OpenVolume {
     }
 
     /// Waits until the records up to `sequence` are compacted, or an attempt has failed.
-    async fn compacted(&self, sequence: u64) -> Result<(), Error> {
+    async fn wait_until_compacted(&self, sequence: u64) -> Result<(), Error> {
         let mut progress = self.progress.subscribe();
         let failures = progress.borrow().failures;
-        self.want(sequence);
-        let over = progress
-            .wait_for(|now| now.compacted >= sequence || now.failures > failures && now.problem.is_some());
-        let now = self.while_open(async { Ok(over.await.map_err(|_| self.lease_lost())?.clone()) }).await?;
-        match now.problem {
-            Some(problem) if now.compacted < sequence => Err(problem),
+        self.request_compaction(sequence);
+        let attempt_ended = progress.wait_for(|current| {
+            let has_failed = current.failures > failures && current.problem.is_some();
+            current.compacted >= sequence || has_failed
+        });
+        let current = self
+            .while_open(async { Ok(attempt_ended.await.map_err(|_| self.lease_lost())?.clone()) })
+            .await?;
+        match current.problem {
+            Some(problem) if current.compacted < sequence => Err(problem),
             _ => Ok(()),
         }
     }
 
     /// Compacts all answered writes into the base in the catalog.
     pub(crate) async fn compact_all(&self) -> Result<(), Error> {
-        self.compacted(self.parts()?.0.last()).await
+        self.wait_until_compacted(self.parts()?.log.last()).await
     }
 
     async fn sync(&self) -> Result<(), Error> {
-        let log = self.parts()?.0;
+        let log = self.parts()?.log;
         let began = self.storage.runtime.clock.monotonic();
         // Read `last` before checking for a cluster: a node that founds a cluster sends it all records that exist by
         // then.
         let last = log.last();
         let synced = match self.storage.replicas() {
-            Some(_) => self.patiently(|| self.replicate(&log, last)).await,
+            Some(_) => self.retry_while_unavailable(|| self.replicate(&log, last)).await,
             None => {
                 let sync = move || log.sync(last);
                 self.storage.runtime.blocking_in_place("volumes-sync", sync).await?.map_err(|error| {
@@ -413,25 +433,28 @@ impl OpenVolume {
     /// Gets the records up to `last` onto a quorum.
     async fn replicate(&self, log: &Arc<Log>, last: u64) -> Result<(), Error> {
         let mut replicated = self.replicated.lock().await;
-        let mut may_compact = true;
+        let mut is_first_round = true;
         loop {
             *replicated = self.progress.borrow().compacted.max(*replicated);
             let after = *replicated;
             if after >= last {
                 return Ok(());
             }
+            // Writes are dense if they have at least half the bytes of the chunks that they change.
             let is_dense = |bytes| log.chunk_count() * u64::from(CHUNK_BLOCKS) * BLOCK_BYTES <= 2 * bytes;
             let bytes = log.bytes_after(after);
-            if std::mem::take(&mut may_compact) && bytes >= BULK_BYTES && is_dense(bytes) {
+            let compacts_instead = is_first_round && bytes >= BULK_BYTES && is_dense(bytes);
+            is_first_round = false;
+            if compacts_instead {
                 // If the compaction fails, the records are sent instead.
-                let _ = self.compacted(last).await;
+                let _ = self.wait_until_compacted(last).await;
                 continue;
             }
-            let within = log.clone();
+            let job_log = log.clone();
             let read = self
                 .storage
                 .runtime
-                .blocking_in_place("volumes-read", move || within.records_after(after, APPEND_BYTES));
+                .blocking_in_place("volumes-read", move || job_log.records_after(after, APPEND_BYTES));
             if let Some((records, end)) = read.await?? {
                 self.submit(Command::Append(self.fence.clone()), records).await?;
                 *replicated = end;
@@ -440,13 +463,14 @@ impl OpenVolume {
     }
 
     pub(crate) async fn release(&self) -> Result<(), Error> {
-        if self.life.borrow().is_released {
+        if self.lifecycle.borrow().is_released {
             return Ok(());
         }
         self.sync().await?;
-        self.patiently(|| self.renew_if_local()).await?;
-        self.patiently(|| self.submit(Command::Release(self.fence.clone()), Bytes::new())).await?;
-        self.life.send_modify(|life| life.is_released = true);
+        self.retry_while_unavailable(|| self.renew_if_local()).await?;
+        self.retry_while_unavailable(|| self.submit(Command::Release(self.fence.clone()), Bytes::new()))
+            .await?;
+        self.lifecycle.send_modify(|lifecycle| lifecycle.is_released = true);
         // Wake the background task, which compacts the rest of the log and closes the lease.
         self.progress.send_modify(|_| {});
         let closed = self.while_open(std::future::pending::<Result<(), Error>>());
@@ -502,8 +526,8 @@ impl Device for Handle {
     }
 
     async fn lost(&self) -> Error {
-        let mut life = self.0.life.subscribe();
-        let _ = life.wait_for(|life| life.is_released || life.ended.is_some()).await;
+        let mut lifecycle = self.0.lifecycle.subscribe();
+        let _ = lifecycle.wait_for(|lifecycle| lifecycle.is_released || lifecycle.ended.is_some()).await;
         self.0.check().err().unwrap_or_else(|| self.0.lease_lost())
     }
 }

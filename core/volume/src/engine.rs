@@ -22,6 +22,7 @@ use crate::lease_file::LeaseFile;
 use crate::name::VolumeName;
 use crate::settings::Settings;
 use crate::signature::SwarmKeys;
+use crate::snapshot::Export;
 use crate::storage::{State, Storage};
 use crate::store::Pin;
 use crate::volume::{
@@ -41,9 +42,9 @@ pub struct Engine {
     registry: OnceLock<InternalRegistry>,
     pub(crate) swarm: OnceLock<Arc<dyn SwarmKeys>>,
     /// Serialises what this node does to the lease of each volume.
-    busy: Mutex<BTreeMap<VolumeName, Weak<tokio::sync::Mutex<()>>>>,
-    /// The volume and the bytes of each snapshot that is being made. Its root may be larger than the catalog's.
-    pub(crate) exports: Mutex<Vec<Weak<(VolumeName, u64)>>>,
+    volume_locks: Mutex<BTreeMap<VolumeName, Weak<tokio::sync::Mutex<()>>>>,
+    /// The snapshots that are being made. Their roots may be larger than those in the catalog.
+    pub(crate) exports: Mutex<Vec<Weak<Export>>>,
     /// Held from the check of a quota until the change.
     growing: tokio::sync::Mutex<()>,
     /// The number of the last challenge of each volume, and when this node first saw it.
@@ -72,16 +73,17 @@ impl Engine {
     /// # Errors
     /// If the files are damaged, or the disk fails.
     pub async fn open(runtime: Runtime, settings: Settings, is_member: bool) -> Result<Arc<Self>, Error> {
-        let within = runtime.clone();
-        let storage =
-            runtime.blocking("volumes-open", move || Storage::open(within, settings, is_member)).await??;
+        let job_runtime = runtime.clone();
+        let storage = runtime
+            .blocking("volumes-open", move || Storage::open(job_runtime, settings, is_member))
+            .await??;
         let engine = Arc::new(Self {
             storage: Arc::new(storage),
             devices: Arc::default(),
             service: Mutex::default(),
             registry: OnceLock::new(),
             swarm: OnceLock::new(),
-            busy: Mutex::default(),
+            volume_locks: Mutex::default(),
             exports: Mutex::default(),
             growing: tokio::sync::Mutex::default(),
             challenges: Mutex::default(),
@@ -95,7 +97,8 @@ impl Engine {
     pub fn attach(self: &Arc<Self>, registry: &InternalRegistry, swarm: Arc<dyn SwarmKeys>) {
         registry.set_volumes(Arc::<Self>::downgrade(self));
         // A second call has no effect.
-        let _ = (self.registry.set(registry.clone()), self.swarm.set(swarm));
+        let _ = self.registry.set(registry.clone());
+        let _ = self.swarm.set(swarm);
     }
 
     /// Stores the id of this node, which otherwise happens with its first volume.
@@ -116,10 +119,10 @@ impl Engine {
 
     pub(crate) async fn lock_volume(&self, name: &VolumeName) -> OwnedMutexGuard<()> {
         let mutex = {
-            let mut busy = self.busy.lock();
-            busy.retain(|_, mutex| mutex.strong_count() > 0);
-            let mutex = busy.get(name).and_then(Weak::upgrade).unwrap_or_default();
-            busy.insert(name.clone(), Arc::downgrade(&mutex));
+            let mut volume_locks = self.volume_locks.lock();
+            volume_locks.retain(|_, mutex| mutex.strong_count() > 0);
+            let mutex = volume_locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
+            volume_locks.insert(name.clone(), Arc::downgrade(&mutex));
             mutex
         };
         mutex.lock_owned().await
@@ -195,19 +198,11 @@ impl Engine {
         let challenge = challenge_in(&storage.state.borrow());
         if let Some(number) = challenge {
             let now = storage.runtime.clock.monotonic();
-            let since = {
-                let mut challenges = self.challenges.lock();
-                challenges.retain(|other, (known, at)| {
-                    if other == name { *known == number } else { now < *at + 60 * LEASE_EXPIRY }
-                });
-                challenges.entry(name.clone()).or_insert((number, now)).1
-            };
+            let since = self.challenge_first_seen(name, number, now);
             let mut state = storage.state.subscribe();
             let answered = async { drop(state.wait_for(|state| challenge_in(state) != challenge).await) };
-            if timeout(&*storage.runtime.clock, (since + LEASE_EXPIRY).saturating_sub(now), answered)
-                .await
-                .is_err()
-            {
+            let until_expiry = (since + LEASE_EXPIRY).saturating_sub(now);
+            if timeout(&*storage.runtime.clock, until_expiry, answered).await.is_err() {
                 return Ok(self.claim_of(&entry, challenge));
             }
         }
@@ -218,11 +213,24 @@ impl Engine {
         }
     }
 
+    /// When this node first saw the challenge `number` of a volume; `now` if it is new.
+    fn challenge_first_seen(&self, name: &VolumeName, number: u64, now: Duration) -> Duration {
+        let mut challenges = self.challenges.lock();
+        // Forget an earlier challenge of this volume, and the old challenges of other volumes.
+        challenges.retain(|volume, (known_number, seen_at)| {
+            if volume == name { *known_number == number } else { now < *seen_at + 60 * LEASE_EXPIRY }
+        });
+        let (_, seen_at) = *challenges.entry(name.clone()).or_insert((number, now));
+        seen_at
+    }
+
     /// Opens the current lease of a volume, which is this node's. The caller has locked the volume.
     pub(crate) async fn open_own(&self, name: &VolumeName) -> Result<Arc<OpenVolume>, Error> {
         let (entry, pin) = self.storage.pinned_entry(name)?;
-        let own = entry.lease.as_ref().filter(|lease| self.is_own(lease)).zip(LeaseFile::of(&entry));
-        let (lease, file) = own.ok_or_else(|| Error::LeaseLost(name.clone()))?;
+        let own_lease = entry.lease.as_ref().filter(|lease| self.is_own(lease));
+        let (Some(lease), Some(file)) = (own_lease, LeaseFile::of(&entry)) else {
+            return Err(Error::LeaseLost(name.clone()));
+        };
         let opening = Opening::Acquire { is_local: lease.is_local };
         OpenVolume::open(&self.storage, &self.devices, file, entry.tail, pin, opening).await
     }
@@ -406,7 +414,9 @@ impl Volumes for Engine {
             if state.has_ended(&file.fence) || entry.is_some_and(|entry| entry.describe().holder.is_none()) {
                 return Err(lost());
             }
-            entry.inspect(|entry| file.update(entry));
+            if let Some(entry) = entry {
+                file.update(entry);
+            }
             let tail = entry.map_or_else(Tail::default, |entry| entry.tail.clone());
             (tail, storage.store.pin(file.base.root.clone(), Vec::new()))
         };
@@ -432,7 +442,9 @@ impl Volumes for Engine {
         self.check_quota(name, source.size.saturating_sub(size)).await?;
         let claim = self.claim(name).await?;
         // End a released device: its last compaction would replace the root that is staged here.
-        self.devices.get(name).inspect(|device| device.lose());
+        if let Some(device) = self.devices.get(name) {
+            device.lose();
+        }
         let restore = Command::Restore { claim, root: source.root.clone(), size: source.size };
         let mut _pin = self.import_snapshot(&source, name).await?;
         match self.storage.submit(restore.clone()).await? {

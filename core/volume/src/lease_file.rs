@@ -54,16 +54,17 @@ impl LeaseFile {
     /// Reads the lease files of all logs. A damaged file yields its path as the error. A new log has no file yet.
     /// Blocks.
     pub(crate) fn read_all(disk: &dyn Disk, logs: &Path) -> io::Result<Vec<Result<Self, PathBuf>>> {
-        let read = |name| {
+        let mut leases = Vec::new();
+        for name in directories_in(disk, logs)? {
             let path = logs.join(name).join(FILE);
-            match read_file(disk, &path, FILE_BYTES_MAX) {
-                Err(error) if error.kind() == ErrorKind::NotFound => None,
-                read => Some(
-                    read.ok().and_then(|bytes| Some(envelope::decode::<Self>(&bytes.into())?.0)).ok_or(path),
-                ),
-            }
-        };
-        Ok(directories_in(disk, logs)?.into_iter().filter_map(read).collect())
+            let decoded = match read_file(disk, &path, FILE_BYTES_MAX) {
+                Ok(bytes) => envelope::decode::<Self>(&bytes.into()),
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                Err(_) => None,
+            };
+            leases.push(decoded.map(|(lease, _)| lease).ok_or(path));
+        }
+        Ok(leases)
     }
 }
 

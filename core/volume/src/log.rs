@@ -42,18 +42,19 @@ const AHEAD_BYTES: u64 = 512 << 10;
 const SUFFIX: &str = ".log";
 
 struct Segment {
+    /// The sequence number of its first record.
     first: u64,
     file: Arc<dyn DiskFile>,
     /// Where each record ends.
     ends: Vec<u64>,
     backlog: Backlog,
     /// Where the zeros after the records end, if there are any.
-    prepared: u64,
+    zeros_end: u64,
 }
 
 impl Segment {
     fn new(first: u64, file: Arc<dyn DiskFile>) -> Self {
-        Self { first, file, ends: Vec::new(), backlog: Backlog::default(), prepared: 0 }
+        Self { first, file, ends: Vec::new(), backlog: Backlog::default(), zeros_end: 0 }
     }
 
     /// The sequence number of the next record.
@@ -63,7 +64,8 @@ impl Segment {
 
     /// Where a record of this segment begins, or the next one would.
     fn offset(&self, sequence: u64) -> u64 {
-        (sequence - self.first).checked_sub(1).map_or(RECORDS_OFFSET, |before| self.ends[before as usize])
+        let index = (sequence - self.first) as usize;
+        if index == 0 { RECORDS_OFFSET } else { self.ends[index - 1] }
     }
 }
 
@@ -145,8 +147,11 @@ pub(crate) fn scan(
     if size >= mark.len() as u64 {
         read_exact_at(file, &mut mark, 0)?;
     }
-    let synced = mark.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-    let synced = synced.filter(|synced| encode_mark(*synced) == mark).unwrap_or(0);
+    // A mark with a wrong checksum counts as "nothing is synced".
+    let synced = match mark.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) {
+        Some(marked) if encode_mark(marked) == mark => marked,
+        _ => 0,
+    };
     let mut offset = RECORDS_OFFSET;
     let mut sequence = first;
     let mut bytes = Vec::new();
@@ -162,11 +167,13 @@ pub(crate) fn scan(
             break;
         }
         visit(&record, &bytes, offset, offset < synced)?;
-        (offset, sequence) = (offset + bytes.len() as u64, sequence + 1);
+        offset += bytes.len() as u64;
+        sequence += 1;
     }
     Ok((offset >= synced).then_some(offset))
 }
 
+/// Encodes the *mark* at the beginning of a segment: "synced bytes" and its checksum.
 fn encode_mark(synced: u64) -> Vec<u8> {
     [&synced.to_le_bytes()[..], &crc32fast::hash(&synced.to_le_bytes()).to_le_bytes()].concat()
 }
@@ -309,24 +316,24 @@ impl Log {
     /// Writes zeros after the last record, unless enough are there or the disk is nearly full.
     fn write_ahead(&self) -> io::Result<()> {
         let _appending = self.appending.lock();
-        let (file, end, prepared) = {
+        let (file, end, zeros_end) = {
             let index = self.index.lock();
             let active = index.active();
             let end = active.offset(active.next());
-            if active.prepared >= end + SMALL_SYNC_BYTES || active.ends.len() < SMALL_SYNCS_MIN {
+            if active.zeros_end >= end + SMALL_SYNC_BYTES || active.ends.len() < SMALL_SYNCS_MIN {
                 return Ok(());
             }
-            (active.file.clone(), end, active.prepared)
+            (active.file.clone(), end, active.zeros_end)
         };
         let _allocation = self.runtime.budget.try_allocate(Priority::Volume, AHEAD_BYTES)?;
-        let start = prepared.max(end).next_multiple_of(BLOCK as u64);
+        let start = zeros_end.max(end).next_multiple_of(BLOCK as u64);
         // Write block by block: the kernel caches a large write in large folios, and a small write dirties a whole
         // folio.
         for offset in (start..start + AHEAD_BYTES).step_by(BLOCK) {
             write_all_at(&*file, &[0; BLOCK], offset)?;
         }
         if let Some(active) = self.index.lock().segments.last_mut() {
-            active.prepared = start + AHEAD_BYTES;
+            active.zeros_end = start + AHEAD_BYTES;
         }
         Ok(())
     }
@@ -376,8 +383,9 @@ impl Log {
             let has_next = |segment: &&Segment| (segment.first..segment.next()).contains(&(sequence + 1));
             let Some(segment) = index.segments.iter().find(has_next) else { return Ok(None) };
             let start = segment.offset(sequence + 1);
-            let fitting = segment.ends.partition_point(|end| *end <= start + bytes_max) as u64;
-            let next = (segment.first + fitting).max(sequence + 2);
+            let fitting_records = segment.ends.partition_point(|end| *end <= start + bytes_max) as u64;
+            // Take the record `sequence + 1` even if it does not fit.
+            let next = (segment.first + fitting_records).max(sequence + 2);
             (segment.file.clone(), start..segment.offset(next), next - 1)
         };
         let mut bytes = vec![0; (range.end - range.start) as usize];
@@ -409,8 +417,8 @@ impl Log {
         let compacted: Vec<Segment> = {
             let mut index = self.index.lock();
             index.extents.trim(sequence);
-            let older = index.segments.len() - 1;
-            index.segments.extract_if(..older, |segment| segment.first <= sequence).collect()
+            let active_position = index.segments.len() - 1;
+            index.segments.extract_if(..active_position, |segment| segment.first <= sequence).collect()
         };
         let remove =
             |segment: &Segment| self.runtime.disk.remove(&segment_path(&self.directory, segment.first));

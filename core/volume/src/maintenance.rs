@@ -44,15 +44,16 @@ impl Storage {
         let runtime = &self.runtime;
         let path = self.settings.directory.join(SCRUB_FILE);
         let this = self.clone();
-        let place = path.clone();
-        let look = move || {
-            let text =
-                read_file(&*this.runtime.disk, &place, 64).ok().and_then(|text| String::from_utf8(text).ok());
+        let job_path = path.clone();
+        let list_if_due = move || {
+            let text = read_file(&*this.runtime.disk, &job_path, 64)
+                .ok()
+                .and_then(|text| String::from_utf8(text).ok());
             let last_ms: u64 = text.and_then(|text| text.parse().ok()).unwrap_or(0);
             let is_due = Duration::from_millis(this.runtime.clock.unix_ms().abs_diff(last_ms)) >= every;
-            if is_due { this.store.list(false) } else { Ok(Vec::new()) }
+            if is_due { this.store.list() } else { Ok(Vec::new()) }
         };
-        let files = runtime.blocking("volumes-scrub", look).await??;
+        let files = runtime.blocking("volumes-scrub", list_if_due).await??;
         for file in files.iter().copied() {
             let this = self.clone();
             // Drop the result: the store remembers which files are damaged.
@@ -65,6 +66,7 @@ impl Storage {
             runtime
                 .blocking("volumes-scrub", move || write_file_durable(&*disk, &path, now.as_bytes(), true))
                 .await??;
+            // Wake garbage collection, which has the damaged files repaired.
             self.state.send_modify(|_| {});
         }
         Ok(())
@@ -75,10 +77,10 @@ impl Engine {
     pub(crate) fn start_maintenance(self: &Arc<Self>) {
         let storage = self.storage.clone();
         let runtime = &self.storage.runtime;
-        runtime.spawn("volume chunks", self.clone().keep_chunks());
+        runtime.spawn("volume chunks", self.clone().keep_collecting_and_repairing());
         runtime.spawn("volume backups", storage.clone().keep_removing_abandoned());
         if !storage.settings.read_only {
-            runtime.spawn("volume leases", self.clone().keep_leases());
+            runtime.spawn("volume leases", self.clone().keep_releasing_unused_leases());
         }
         if let Some(every) = storage.settings.scrub_every {
             runtime.spawn("volume scrub", async move {
@@ -92,16 +94,17 @@ impl Engine {
         }
     }
 
-    async fn keep_chunks(self: Arc<Self>) {
+    async fn keep_collecting_and_repairing(self: Arc<Self>) {
         let storage = &self.storage;
         let clock = &*self.storage.runtime.clock;
         let mut state = storage.state.subscribe();
         let mut pause = PAUSE;
         let mut is_copying = false;
         loop {
-            if !std::mem::take(&mut is_copying) {
+            if !is_copying {
                 clock.sleep(pause).await;
             }
+            is_copying = false;
             state.mark_unchanged();
             let is_current = storage.is_current() || storage.catch_up().await.is_ok();
             let began = clock.monotonic();
@@ -155,7 +158,7 @@ impl Engine {
     }
 
     /// Releases the leases of this node that have no device, which also compacts their logs.
-    async fn keep_leases(self: Arc<Self>) {
+    async fn keep_releasing_unused_leases(self: Arc<Self>) {
         let storage = &self.storage;
         let clock = &*self.storage.runtime.clock;
         let mut closed_since: BTreeMap<(VolumeName, u64), Duration> = BTreeMap::new();
@@ -167,29 +170,35 @@ impl Engine {
             let now = clock.monotonic();
             let now_ms = clock.unix_ms();
             let catalog = storage.state.borrow().catalog().clone();
-            let own = catalog
-                .volumes
-                .iter()
-                .filter(|(_, entry)| entry.lease.as_ref().is_some_and(|lease| self.is_own(lease)));
-            let closed = own
-                .filter(|(name, _)| self.devices.get(name).is_none())
-                .map(|(name, entry)| (name.clone(), entry.token));
-            closed_since = closed
-                .map(|lease| (lease.clone(), closed_since.get(&lease).copied().unwrap_or(now)))
-                .collect();
-            for ((name, token), since) in
-                closed_since.iter_mut().filter(|(_, since)| now >= **since + RESUMED_WITHIN)
-            {
+
+            // Track since when each lease of this node has been without a device.
+            let mut still_closed = BTreeMap::new();
+            for (name, entry) in &catalog.volumes {
+                let is_own = entry.lease.as_ref().is_some_and(|lease| self.is_own(lease));
+                if is_own && self.devices.get(name).is_none() {
+                    let lease = (name.clone(), entry.token);
+                    let since = closed_since.get(&lease).copied().unwrap_or(now);
+                    still_closed.insert(lease, since);
+                }
+            }
+            closed_since = still_closed;
+
+            for ((name, token), since) in &mut closed_since {
+                if now < *since + RESUMED_WITHIN {
+                    continue;
+                }
                 *since = now;
                 if let Err(error) = self.release_closed(name, *token).await {
                     tracing::warn!(volume = %name, %error, "cannot release the unused lease of a volume");
                 }
             }
-            for (name, (_, at_ms)) in
-                catalog.staged.into_iter().filter(|(_, (_, at_ms))| now_ms > at_ms + STAGED_MAX_MS)
-            {
-                // Ignore a failure: the next round tries again.
-                let _ = storage.submit(Command::Unstage { name, at_ms }).await;
+
+            // Give up the roots that were staged too long ago.
+            for (name, (_, at_ms)) in catalog.staged {
+                if now_ms > at_ms + STAGED_MAX_MS {
+                    // Ignore a failure: the next round tries again.
+                    let _ = storage.submit(Command::Unstage { name, at_ms }).await;
+                }
             }
         }
     }

@@ -41,7 +41,9 @@ impl Engine {
             storage.is_current.store(false, Ordering::SeqCst);
             storage.state.send_modify(|state| {
                 state.replicas = Some(replicas);
-                state.own.take_if(|_| is_empty);
+                if is_empty {
+                    state.own = None;
+                }
             });
             Ok(())
         };
@@ -57,17 +59,19 @@ impl Engine {
             let _writing = storage.writing.lock();
             if storage.state.borrow().own.is_some() {
                 // The cluster never imported this node's volumes, so the node keeps them.
-                storage
-                    .state
-                    .send_modify(|state| (state.replicas, state.shared) = (None, Catalog::default()));
+                storage.state.send_modify(|state| {
+                    state.replicas = None;
+                    state.shared = Catalog::default();
+                });
                 return Ok(());
             }
             devices.all().iter().for_each(|device| device.lose());
             let shared = storage.state.borrow().shared.clone();
             storage.set_aside(Some(shared))?;
             storage.state.send_modify(|state| {
-                (state.replicas, state.shared, state.own) =
-                    (None, Catalog::default(), Some(Catalog::default()));
+                state.replicas = None;
+                state.shared = Catalog::default();
+                state.own = Some(Catalog::default());
             });
             Ok(())
         };
@@ -129,11 +133,15 @@ impl Engine {
     #[must_use]
     pub fn held_by(&self, member: u64) -> Vec<VolumeName> {
         let state = self.storage.state.borrow();
-        let leases =
-            state.catalog().volumes.iter().filter_map(|(name, entry)| Some((name, entry.lease.as_ref()?)));
-        let held =
-            leases.filter(|(_, lease)| lease.is_local || !lease.is_released && lease.member == Some(member));
-        held.map(|(name, _)| name.clone()).collect()
+        let mut held = Vec::new();
+        for (name, entry) in &state.catalog().volumes {
+            let Some(lease) = &entry.lease else { continue };
+            let is_writer = !lease.is_released && lease.member == Some(member);
+            if lease.is_local || is_writer {
+                held.push(name.clone());
+            }
+        }
+        held
     }
 
     /// Applies the next command that the members have agreed on. Waits while the disk is full.
@@ -145,8 +153,8 @@ impl Engine {
         let storage = &self.storage;
         let appended = if let Command::Append(fence) = &command { Some(fence.name.clone()) } else { None };
         let mut outcome = Ok(());
-        let mut due = None;
-        let is_of_interest = !matches!(command, Command::Append(_) | Command::Nothing);
+        let mut due_to_seal = None;
+        let notifies_watchers = !matches!(command, Command::Append(_) | Command::Nothing);
         let sets_root = matches!(
             command,
             Command::Checkpoint { .. }
@@ -157,20 +165,22 @@ impl Engine {
         storage.state.send_if_modified(|state| {
             state.new_roots += u64::from(sets_root);
             outcome = state.shared.apply(command, raw);
-            due = appended.and_then(|name| Some((state.shared.due_to_seal(&name)?, name)));
-            is_of_interest
+            due_to_seal = appended.and_then(|name| Some((state.shared.due_to_seal(&name)?, name)));
+            notifies_watchers
         });
-        let Some((records, name)) = due else { return Ok(outcome) };
+        let Some((records, name)) = due_to_seal else { return Ok(outcome) };
+
+        // Seal the tail: move its records from memory into a file of the chunk store.
         let pin = storage.store.pin(Default::default(), Vec::new());
         let file = loop {
-            let within = storage.clone();
+            let job_storage = storage.clone();
             let records = records.clone();
             let pin = pin.clone();
             let seal = move || {
-                within
+                job_storage
                     .store
                     .add(&records.concat(), &pin)
-                    .inspect_err(|_| within.runtime.budget.release_ballast())
+                    .inspect_err(|_| job_storage.runtime.budget.release_ballast())
             };
             match storage.runtime.blocking("volumes-seal", seal).await.map_err(io::Error::other)? {
                 Err(error) if matches!(Error::from(io::Error::from(error.kind())), Error::Full(_)) => {

@@ -83,7 +83,7 @@ impl Collector for Totals {
             (
                 "volume_log_bytes",
                 "Bytes in the logs of this node that are not compacted",
-                devices.iter().map(|device| device.backlog().0).sum(),
+                devices.iter().map(|device| device.log_status().bytes).sum(),
             ),
         ] {
             let gauge: Gauge = Gauge::default();

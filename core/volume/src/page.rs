@@ -84,40 +84,48 @@ impl Page {
     /// Locates `blocks`, which must lie within one chunk. Returns runs of blocks, each with its file and its position
     /// in that file. Blocks outside these runs are zero.
     pub(crate) fn locate(&self, blocks: &Range<u32>) -> Vec<(Range<u32>, ChunkId, usize)> {
-        let origin = blocks.start - blocks.start % PAGE_BLOCKS;
+        let page_start = blocks.start - blocks.start % PAGE_BLOCKS;
         let chunk = self.chunks.get(&Self::position(blocks.start / CHUNK_BLOCKS));
-        let of_chunk = |run: Range<u32>| {
+        let unpatched = |run: Range<u32>| {
             let position = (run.start % CHUNK_BLOCKS) as usize;
             if run.is_empty() { None } else { chunk.map(|(id, _)| (run, *id, position)) }
         };
-        let first = self.patches.partition_point(|patch| origin + patch.blocks().end <= blocks.start);
+        let first_patch =
+            self.patches.partition_point(|patch| page_start + patch.blocks().end <= blocks.start);
         let mut runs = Vec::new();
         let mut next = blocks.start;
-        for patch in self.patches[first..].iter().take_while(|patch| origin + patch.block < blocks.end) {
-            let run = next.max(origin + patch.block)..blocks.end.min(origin + patch.blocks().end);
-            runs.extend(of_chunk(next..run.start));
+        for patch in &self.patches[first_patch..] {
+            let patch_start = page_start + patch.block;
+            if patch_start >= blocks.end {
+                break;
+            }
+            let patch_end = page_start + patch.blocks().end;
+            let run = next.max(patch_start)..blocks.end.min(patch_end);
+            runs.extend(unpatched(next..run.start));
             next = run.end;
             if patch.pack != ZEROS {
-                let position = usize::from(patch.position) + (run.start - origin - patch.block) as usize;
-                runs.push((run, self.packs[usize::from(patch.pack)].0, position));
+                let (pack, _) = self.packs[usize::from(patch.pack)];
+                let position = usize::from(patch.position) + (run.start - patch_start) as usize;
+                runs.push((run, pack, position));
             }
         }
-        runs.extend(of_chunk(next..blocks.end));
+        runs.extend(unpatched(next..blocks.end));
         runs
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = PLAIN_MAGIC.to_vec();
         if !self.patches.is_empty() {
-            let [chunks, packs] =
-                [self.chunks.len(), self.packs.len()].map(|count| (count as u16).to_le_bytes());
-            bytes = [&PATCHED_MAGIC[..], &chunks, &packs].concat();
+            let chunk_count = (self.chunks.len() as u16).to_le_bytes();
+            let pack_count = (self.packs.len() as u16).to_le_bytes();
+            bytes = [&PATCHED_MAGIC[..], &chunk_count, &pack_count].concat();
         }
-        let chunks = self.chunks.iter().map(|(position, file)| (Some(position.to_le_bytes()), file));
-        for (position, (id, size)) in chunks.chain(self.packs.iter().map(|file| (None, file))) {
-            bytes.extend(position.into_iter().flatten());
-            bytes.extend_from_slice(&size.to_le_bytes());
-            bytes.extend_from_slice(&id.0);
+        for (position, file) in &self.chunks {
+            bytes.extend_from_slice(&position.to_le_bytes());
+            put_file(&mut bytes, file);
+        }
+        for file in &self.packs {
+            put_file(&mut bytes, file);
         }
         for patch in &self.patches {
             bytes.extend_from_slice(&patch.block.to_le_bytes());
@@ -145,16 +153,24 @@ impl Page {
         for &[a, b, c, d, e, f, position, further] in patches {
             let block = u32::from_le_bytes([a, b, c, d]);
             let pack = u16::from_le_bytes([e, f]);
-            let is_valid = (next..PAGE_BLOCKS).contains(&block)
-                && block % CHUNK_BLOCKS + u32::from(further) < CHUNK_BLOCKS
-                && position.checked_add(further).is_some()
-                && (pack == ZEROS || pack < packs);
-            let patch = is_valid.then_some(Patch { block, pack, position, further })?;
+            let is_in_order = (next..PAGE_BLOCKS).contains(&block);
+            let is_within_chunk = block % CHUNK_BLOCKS + u32::from(further) < CHUNK_BLOCKS;
+            let is_within_pack = position.checked_add(further).is_some();
+            let is_known_pack = pack == ZEROS || pack < packs;
+            if !(is_in_order && is_within_chunk && is_within_pack && is_known_pack) {
+                return None;
+            }
+            let patch = Patch { block, pack, position, further };
             next = patch.blocks().end;
             page.patches.push(patch);
         }
         Some(page)
     }
+}
+
+fn put_file(bytes: &mut Vec<u8>, (id, size): &SizedFile) {
+    bytes.extend_from_slice(&size.to_le_bytes());
+    bytes.extend_from_slice(&id.0);
 }
 
 fn take_file(bytes: &mut &[u8]) -> Option<SizedFile> {

@@ -47,11 +47,14 @@ impl RecordHeader {
     /// Decodes the header at the beginning of `bytes`, without verifying the checksum.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (words, _) = bytes.first_chunk::<HEADER_BYTES>()?.as_chunks();
-        let word = |at: usize| u32::from_le_bytes(words[at]);
+        let word = |index: usize| u32::from_le_bytes(words[index]);
+        let kind = word(1);
         let sequence = u64::from(word(2)) | u64::from(word(3)) << 32;
-        let record = Self { sequence, block: word(4), blocks: word(5), is_zero: word(1) == ZERO };
-        let fits = record.is_zero || word(1) == WRITE && record.blocks as usize <= IO_BYTES_MAX / BLOCK;
-        (fits && record.blocks > 0 && record.block.checked_add(record.blocks).is_some()).then_some(record)
+        let record = Self { sequence, block: word(4), blocks: word(5), is_zero: kind == ZERO };
+        let is_valid_write = kind == WRITE && record.blocks as usize <= IO_BYTES_MAX / BLOCK;
+        let has_valid_kind = record.is_zero || is_valid_write;
+        let has_valid_range = record.blocks > 0 && record.block.checked_add(record.blocks).is_some();
+        (has_valid_kind && has_valid_range).then_some(record)
     }
 }
 

@@ -36,7 +36,7 @@ pub trait SwarmKeys: Send + Sync {
 pub(crate) struct Key {
     seed: [u8; 32],
     pair: Ed25519KeyPair,
-    is_kept: AtomicBool,
+    is_stored: AtomicBool,
 }
 
 impl Key {
@@ -45,22 +45,22 @@ impl Key {
         let path = directory.join(KEY_FILE);
         let mut seed = [0; 32];
         let damaged = || Error::Failed(format!("`{}` is not a key of 32 bytes: put it back", path.display()));
-        let is_kept = match read_file(&*runtime.disk, &path, 1024) {
+        let is_stored = match read_file(&*runtime.disk, &path, 1024) {
             Err(error) if error.kind() == ErrorKind::NotFound => false,
             read => {
                 seed = read?.try_into().map_err(|_| damaged())?;
                 true
             }
         };
-        if !is_kept {
+        if !is_stored {
             runtime.entropy.fill(&mut seed);
         }
-        Ok(Self::of(seed, is_kept))
+        Ok(Self::of(seed, is_stored))
     }
 
-    fn of(seed: [u8; 32], is_kept: bool) -> Self {
+    fn of(seed: [u8; 32], is_stored: bool) -> Self {
         let pair = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
-        Self { seed, pair, is_kept: is_kept.into() }
+        Self { seed, pair, is_stored: is_stored.into() }
     }
 
     /// Makes a new key, and stores it if the old key was stored. Blocks.
@@ -68,7 +68,7 @@ impl Key {
         let mut seed = [0; 32];
         runtime.entropy.fill(&mut seed);
         let key = Self::of(seed, false);
-        if self.is_kept.load(Ordering::Relaxed) {
+        if self.is_stored.load(Ordering::Relaxed) {
             key.keep(&*runtime.disk, settings)?;
         }
         Ok(key)
@@ -76,10 +76,10 @@ impl Key {
 
     /// Makes the key and its directory durable. One caller at a time. Blocks.
     pub(crate) fn keep(&self, disk: &dyn Disk, settings: &Settings) -> io::Result<()> {
-        if !self.is_kept.load(Ordering::Relaxed) {
+        if !self.is_stored.load(Ordering::Relaxed) {
             create_dir_durable(disk, &settings.directory)?;
             write_file_durable(disk, &settings.directory.join(KEY_FILE), &self.seed, true)?;
-            self.is_kept.store(true, Ordering::Relaxed);
+            self.is_stored.store(true, Ordering::Relaxed);
             self.note_machine(disk, settings);
         }
         Ok(())
@@ -87,16 +87,16 @@ impl Key {
 
     /// Whether the stored key is known to come from another machine. Blocks.
     pub(crate) fn is_of_another_machine(&self, disk: &dyn Disk, settings: &Settings) -> bool {
-        let (noted, current) = machines(disk, settings);
-        self.is_kept.load(Ordering::Relaxed)
-            && noted.zip(current).is_some_and(|(noted, current)| noted != current)
+        let (recorded, current) = recorded_and_current_machine(disk, settings);
+        self.is_stored.load(Ordering::Relaxed)
+            && recorded.zip(current).is_some_and(|(recorded, current)| recorded != current)
     }
 
     /// Records that a stored key belongs to this machine. Blocks.
     pub(crate) fn note_machine(&self, disk: &dyn Disk, settings: &Settings) {
-        if let (noted, Some(current)) = machines(disk, settings)
-            && self.is_kept.load(Ordering::Relaxed)
-            && noted.as_ref() != Some(&current)
+        if let (recorded, Some(current)) = recorded_and_current_machine(disk, settings)
+            && self.is_stored.load(Ordering::Relaxed)
+            && recorded.as_ref() != Some(&current)
             && let Err(error) =
                 write_file_durable(disk, &settings.directory.join(MACHINE_FILE), &current, true)
         {
@@ -121,7 +121,7 @@ impl Key {
 }
 
 /// The content of [`MACHINE_FILE`], and what it would be on this machine. Blocks.
-fn machines(disk: &dyn Disk, settings: &Settings) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
+fn recorded_and_current_machine(disk: &dyn Disk, settings: &Settings) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
     let hash =
         |id: &String| Digest::sha256(format!("dockless volumes {id}").as_bytes()).hex().as_bytes().to_vec();
     (read_file(disk, &settings.directory.join(MACHINE_FILE), 1024).ok(), settings.machine.as_ref().map(hash))
@@ -132,7 +132,9 @@ pub(crate) fn signers(message: &[u8], signatures: &str) -> Vec<[u8; 32]> {
     let verify = |text: &str| {
         let (key, signature) = text.split_once(':')?;
         let key: [u8; 32] = hex::decode(key)?.try_into().ok()?;
-        UnparsedPublicKey::new(&ED25519, key).verify(message, &hex::decode(signature)?).ok().map(|()| key)
+        let signature = hex::decode(signature)?;
+        UnparsedPublicKey::new(&ED25519, key).verify(message, &signature).ok()?;
+        Some(key)
     };
     signatures.split(',').take(2).filter_map(verify).collect()
 }

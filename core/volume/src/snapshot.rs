@@ -59,15 +59,31 @@ fn signed_bytes(description: &str) -> Vec<u8> {
     format!("{SNAPSHOT}\n{description}").into_bytes()
 }
 
-/// The description of a snapshot, its text, and its signatures.
-fn read_index(index: &Manifest) -> Option<(Description, String, String)> {
+/// The annotations of a snapshot's index.
+struct Annotations {
+    description: Description,
+    /// The description as it was signed.
+    text: String,
+    signatures: String,
+}
+
+/// A snapshot that is being made.
+pub(crate) struct Export {
+    pub(crate) volume: VolumeName,
+    /// The bytes of its chunks.
+    pub(crate) used: u64,
+}
+
+/// Reads the annotations of an index; `None` if it is not a snapshot.
+fn read_index(index: &Manifest) -> Option<Annotations> {
     let index: Value = serde_json::from_slice(&index.bytes).ok()?;
     let annotation = |key: &str| Some(index["annotations"][key].as_str()?.to_owned());
     if index["artifactType"] != SNAPSHOT {
         return None;
     }
     let text = annotation(DESCRIPTION)?;
-    Some((serde_json::from_str(&text).ok()?, text, annotation(SIGNATURES)?))
+    let description = serde_json::from_str(&text).ok()?;
+    Some(Annotations { description, text, signatures: annotation(SIGNATURES)? })
 }
 
 fn descriptor(media_type: &str, digest: &Digest, size: usize) -> Value {
@@ -102,7 +118,7 @@ impl Engine {
             storage.change(name, Command::Trust { key }).await?;
         }
         let (entry, root, _pins) = self.freeze(name).await?;
-        let export = Arc::new((name.clone(), root.used));
+        let export = Arc::new(Export { volume: name.clone(), used: root.used });
         self.exports.lock().retain(|other| other.strong_count() > 0);
         self.exports.lock().push(Arc::downgrade(&export));
         let mut manifests = Vec::new();
@@ -127,6 +143,7 @@ impl Engine {
     /// Pushes a page with the chunks that the repository lacks; returns the descriptor of its manifest.
     async fn export_page(&self, repository: &RepositoryName, id: ChunkId) -> Result<Value, Error> {
         let page = self.storage.with_files(move |store| store.page(id)).await?;
+        // Returns the file if it was refused for lack of space.
         let push = |file| async move {
             match self.export_file(repository, file).await {
                 Err(Error::Full(_)) => Ok(Some(file)),
@@ -215,8 +232,9 @@ impl Engine {
                     Err(Error::SnapshotUnknown(_)) => continue,
                     index => index?,
                 };
-                snapshots
-                    .extend(read_index(&index).map(|(found, ..)| found.into_snapshot(name, index.digest)));
+                if let Some(annotations) = read_index(&index) {
+                    snapshots.push(annotations.description.into_snapshot(name, index.digest));
+                }
             }
             let Some(next) = page.next else { break };
             last = Some(next);
@@ -228,7 +246,7 @@ impl Engine {
     /// Finds a snapshot, and refuses it unless a trusted node has signed it.
     pub(crate) async fn verified_snapshot(&self, name: &SnapshotName) -> Result<Verified, Error> {
         let index = self.find_index(name).await?;
-        let Some((description, text, signatures)) = read_index(&index) else {
+        let Some(Annotations { description, text, signatures }) = read_index(&index) else {
             return Err(Error::Untrusted(format!(
                 "{name} is not a snapshot of a volume: name one that `dockless volume snapshot` made"
             )));
@@ -312,11 +330,15 @@ impl Engine {
             read => read?.unwrap_or_default(),
         };
         let _allocation = storage.runtime.budget.allocate(Priority::Push, bytes.len() as u64).await?;
-        let within = storage.clone();
-        let store = move || {
+        let job_storage = storage.clone();
+        let store_if_intact = move || -> Result<bool, Error> {
             let is_intact = ChunkId::of(&bytes) == file;
-            Ok::<_, Error>(is_intact.then(|| within.store.put(file, &bytes)).transpose()?)
+            if is_intact {
+                job_storage.store.put(file, &bytes)?;
+            }
+            Ok(is_intact)
         };
-        storage.runtime.blocking("volumes-store", store).await??.ok_or_else(incomplete)
+        let is_intact = storage.runtime.blocking("volumes-store", store_if_intact).await??;
+        if is_intact { Ok(()) } else { Err(incomplete()) }
     }
 }

@@ -81,7 +81,8 @@ impl State {
     /// yet.
     pub(crate) fn has_ended(&self, fence: &Fence) -> bool {
         let catalog = self.catalog();
-        catalog.leased(fence).is_none() && (self.own.is_some() || catalog.counter >= fence.token)
+        let has_seen_lease = self.own.is_some() || catalog.counter >= fence.token;
+        has_seen_lease && catalog.leased(fence).is_none()
     }
 }
 
@@ -171,12 +172,10 @@ impl Storage {
             );
         }
         key.note_machine(disk, &settings);
+        let own = if has_catalog || is_member { own } else { Some(Catalog::default()) };
         let storage = Self {
             store: Store::new(runtime.disk.clone(), directory),
-            state: watch::Sender::new(State {
-                own: own.or_else(|| (!is_member).then(Catalog::default)),
-                ..State::default()
-            }),
+            state: watch::Sender::new(State { own, ..State::default() }),
             writing: Mutex::default(),
             is_current: AtomicBool::new(false),
             counters: Counters::default(),
@@ -190,7 +189,7 @@ impl Storage {
         if !has_catalog && !is_member {
             storage.set_aside(None)?;
         }
-        storage.store.list(true)?;
+        storage.store.remove_unfinished_and_list()?;
         Ok(storage)
     }
 
@@ -200,19 +199,22 @@ impl Storage {
         let disk = &*self.runtime.disk;
         let directory = &self.settings.directory;
         let aside = directory.join(format!("set-aside-{}", self.runtime.clock.unix_ms()));
-        if disk.stat(self.store.directory()).is_ok()
-            && catalog.as_ref().is_none_or(|catalog| !catalog.volumes.is_empty())
-        {
-            create_dir_durable(disk, &aside)?;
-            if let Some(mut catalog) = catalog {
-                catalog.volumes.values_mut().for_each(|entry| entry.lease = None);
-                write_file_durable(disk, &aside.join(CATALOG_FILE), &catalog.encode(), true)?;
-            } else if disk.stat(&self.logs()).is_ok() {
-                disk.rename(&self.logs(), &aside.join(LOGS))?;
-            }
-            self.store.move_to(&aside)?;
-            tracing::warn!(directory = %aside.display(), "moved the data of volumes that no longer belong to this node to another directory");
+        let has_chunks = disk.stat(self.store.directory()).is_ok();
+        let has_no_volumes = catalog.as_ref().is_some_and(|catalog| catalog.volumes.is_empty());
+        if !has_chunks || has_no_volumes {
+            return Ok(());
         }
+        create_dir_durable(disk, &aside)?;
+        if let Some(mut catalog) = catalog {
+            for entry in catalog.volumes.values_mut() {
+                entry.lease = None;
+            }
+            write_file_durable(disk, &aside.join(CATALOG_FILE), &catalog.encode(), true)?;
+        } else if disk.stat(&self.logs()).is_ok() {
+            disk.rename(&self.logs(), &aside.join(LOGS))?;
+        }
+        self.store.move_to(&aside)?;
+        tracing::warn!(directory = %aside.display(), "moved the data of volumes that no longer belong to this node to another directory");
         Ok(())
     }
 
@@ -402,7 +404,7 @@ impl Storage {
 
     /// Makes sure that a file is here. Its name is durable after [`Storage::sync_files`].
     pub(crate) async fn obtain(self: &Arc<Self>, file: ChunkId, need: Need) -> Result<(), Error> {
-        let _alone = self.fetching[usize::from(file.0[0])].lock().await;
+        let _fetching = self.fetching[usize::from(file.0[0])].lock().await;
         let this = self.clone();
         if self.runtime.blocking("volumes-look", move || this.store.has(file)).await? {
             return Ok(());

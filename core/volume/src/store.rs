@@ -52,14 +52,23 @@ impl From<io::Error> for ReadError {
 #[derive(Clone)]
 pub(crate) struct Pin(Arc<Mutex<Pinned>>);
 
-type Pinned = (Root, Vec<ChunkId>);
+/// What a [`Pin`] protects.
+#[derive(Clone)]
+pub(crate) struct Pinned {
+    pub(crate) root: Root,
+    /// Files in addition to those of the root.
+    pub(crate) files: Vec<ChunkId>,
+}
 
-type OpenChunk = Arc<(Arc<dyn DiskFile>, ChunkHeader)>;
+struct OpenChunk {
+    file: Arc<dyn DiskFile>,
+    header: ChunkHeader,
+}
 
 pub(crate) struct Store {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    open: Lru<ChunkId, OpenChunk>,
+    open: Lru<ChunkId, Arc<OpenChunk>>,
     pages: Lru<ChunkId, Arc<Page>>,
     pins: Mutex<Vec<Weak<Mutex<Pinned>>>>,
     /// During a garbage collection: the files that were stored or relied on since it began.
@@ -72,6 +81,7 @@ pub(crate) struct Store {
     /// Directories that are known to be durable themselves.
     created: Mutex<BTreeSet<PathBuf>>,
     damaged: Mutex<BTreeSet<ChunkId>>,
+    /// Numbers the temporary names of files that are being written.
     unfinished: AtomicU64,
 }
 
@@ -101,8 +111,13 @@ impl Store {
         self.directory.join(format!("{number:x}"))
     }
 
+    /// The directory of a file, which is named by the first hexadecimal digit of its hash.
+    fn shard_of(&self, id: ChunkId) -> PathBuf {
+        self.shard(id.0[0] >> 4)
+    }
+
     pub(crate) fn path(&self, id: ChunkId) -> PathBuf {
-        self.shard(id.0[0] >> 4).join(id.to_string())
+        self.shard_of(id).join(id.to_string())
     }
 
     /// Moves all files into another directory of volumes.
@@ -116,7 +131,7 @@ impl Store {
 
     /// Pins a root and other files. They must be in use already, by the catalog or by another pin.
     pub(crate) fn pin(&self, root: Root, files: Vec<ChunkId>) -> Pin {
-        let pin = Arc::new(Mutex::new((root, files)));
+        let pin = Arc::new(Mutex::new(Pinned { root, files }));
         let mut pins = self.pins.lock();
         pins.retain(|pin| pin.strong_count() > 0);
         pins.push(Arc::downgrade(&pin));
@@ -130,7 +145,7 @@ impl Store {
     /// Protects a file from the running garbage collection and, if `pin` is given, from later collections.
     pub(crate) fn keep(&self, id: ChunkId, pin: Option<&Pin>) {
         if let Some(pin) = pin {
-            pin.0.lock().1.push(id);
+            pin.0.lock().files.push(id);
         }
         if let Some(touched) = &mut *self.touched.lock() {
             touched.insert(id);
@@ -140,11 +155,11 @@ impl Store {
     /// Whether a file exists and is not known to be damaged. Its name is durable after [`Store::sync`].
     pub(crate) fn has(&self, id: ChunkId) -> bool {
         self.keep(id, None);
-        let has = !self.damaged.lock().contains(&id) && self.disk.stat(&self.path(id)).is_ok();
-        if has {
-            self.unsynced.lock().insert(self.shard(id.0[0] >> 4));
+        let is_present = !self.damaged.lock().contains(&id) && self.disk.stat(&self.path(id)).is_ok();
+        if is_present {
+            self.unsynced.lock().insert(self.shard_of(id));
         }
-        has
+        is_present
     }
 
     /// Stores the bytes of `id`, unless they are there. The name is durable after [`Store::sync`].
@@ -181,7 +196,7 @@ impl Store {
 
     /// Creates the directory of a file.
     pub(crate) fn create_shard(&self, id: ChunkId) -> io::Result<PathBuf> {
-        let shard = self.shard(id.0[0] >> 4);
+        let shard = self.shard_of(id);
         let mut created = self.created.lock();
         if !created.contains(&shard) {
             // Sync the parents too: an earlier process may have died before it synced them.
@@ -195,7 +210,7 @@ impl Store {
 
     /// Makes the names of all files durable that were stored or found.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        let _alone = self.syncing.lock();
+        let _syncing = self.syncing.lock();
         let shards = std::mem::take(&mut *self.unsynced.lock());
         let synced = shards.iter().try_for_each(|shard| self.disk.sync_dir(shard));
         if synced.is_err() {
@@ -217,7 +232,7 @@ impl Store {
         self.damaged.lock().clone()
     }
 
-    fn failed(&self, id: ChunkId, error: io::Error) -> ReadError {
+    fn classify_error(&self, id: ChunkId, error: io::Error) -> ReadError {
         /// An unreadable sector.
         const EIO: i32 = 5;
         match error.kind() {
@@ -230,8 +245,8 @@ impl Store {
 
     /// A whole file, verified.
     pub(crate) fn get(&self, id: ChunkId) -> Result<Bytes, ReadError> {
-        let bytes =
-            read_file(&*self.disk, &self.path(id), FILE_BYTES_MAX).map_err(|error| self.failed(id, error))?;
+        let bytes = read_file(&*self.disk, &self.path(id), FILE_BYTES_MAX)
+            .map_err(|error| self.classify_error(id, error))?;
         if ChunkId::of(&bytes) == id { Ok(bytes.into()) } else { Err(self.note_damaged(id)) }
     }
 
@@ -259,34 +274,52 @@ impl Store {
         blocks: &Range<u32>,
     ) -> Result<Vec<u8>, ReadError> {
         let mut buffer = vec![0; byte_range(blocks.start, blocks).end];
+        // Fill the gaps between the newer extents from the root.
         let mut next = blocks.start;
-        for covered in newer.iter().map(|extent| &extent.blocks).chain([&(blocks.end..blocks.end)]) {
-            while next < covered.start {
-                let chunk = next / CHUNK_BLOCKS;
-                let part = next..covered.start.min((chunk + 1) * CHUNK_BLOCKS);
-                if let Some(page) = root.page(chunk / PAGE_CHUNKS) {
-                    for (run, id, position) in self.page(page)?.locate(&part) {
-                        self.read_chunk(id, position, &mut buffer[byte_range(blocks.start, &run)])?;
-                    }
-                }
-                next = part.end;
-            }
-            next = covered.end;
+        for extent in newer {
+            self.read_from_root(root, next..extent.blocks.start, blocks.start, &mut buffer)?;
+            next = extent.blocks.end;
         }
+        self.read_from_root(root, next..blocks.end, blocks.start, &mut buffer)?;
         newer.iter().try_for_each(|extent| extent.read(blocks.start, &mut buffer))?;
         Ok(buffer)
+    }
+
+    /// Reads `blocks` of a root, chunk by chunk, into a buffer of zeros that begins with block `buffer_start`.
+    fn read_from_root(
+        &self,
+        root: &Root,
+        blocks: Range<u32>,
+        buffer_start: u32,
+        buffer: &mut [u8],
+    ) -> Result<(), ReadError> {
+        let mut next = blocks.start;
+        while next < blocks.end {
+            let chunk = next / CHUNK_BLOCKS;
+            let part = next..blocks.end.min((chunk + 1) * CHUNK_BLOCKS);
+            if let Some(page) = root.page(chunk / PAGE_CHUNKS) {
+                for (run, id, position) in self.page(page)?.locate(&part) {
+                    self.read_chunk(id, position, &mut buffer[byte_range(buffer_start, &run)])?;
+                }
+            }
+            next = part.end;
+        }
+        Ok(())
     }
 
     /// Fills a buffer of zeros with the blocks of a chunk or pack from position `first` on.
     fn read_chunk(&self, id: ChunkId, first: usize, buffer: &mut [u8]) -> Result<(), ReadError> {
         let chunk = self.open_chunk(id)?;
-        let (file, header) = &*chunk;
-        let rank = |position: usize| header.blocks.partition_point(|(stored, _)| *stored < position);
-        let mut offset = header.bytes + rank(first) * BLOCK;
-        let wanted = &header.blocks[rank(first)..rank(first + buffer.len() / BLOCK)];
-        for run in wanted.chunk_by(|(one, _), (next, _)| one + 1 == *next) {
-            let part = &mut buffer[(run[0].0 - first) * BLOCK..][..run.len() * BLOCK];
-            read_exact_at(&**file, part, offset as u64).map_err(|error| self.failed(id, error))?;
+        let OpenChunk { file, header } = &*chunk;
+        // The file leaves out blocks of zeros, so a block's offset depends on how many blocks are stored before it.
+        let stored_before = |position: usize| header.blocks.partition_point(|(stored, _)| *stored < position);
+        let mut offset = header.bytes + stored_before(first) * BLOCK;
+        let end = first + buffer.len() / BLOCK;
+        let wanted = &header.blocks[stored_before(first)..stored_before(end)];
+        for run in wanted.chunk_by(|(position, _), (next, _)| position + 1 == *next) {
+            let (run_start, _) = run[0];
+            let part = &mut buffer[(run_start - first) * BLOCK..][..run.len() * BLOCK];
+            read_exact_at(&**file, part, offset as u64).map_err(|error| self.classify_error(id, error))?;
             if part.chunks(BLOCK).zip(run).any(|(block, (_, checksum))| crc32fast::hash(block) != *checksum) {
                 return Err(self.note_damaged(id));
             }
@@ -295,22 +328,33 @@ impl Store {
         Ok(())
     }
 
-    fn open_chunk(&self, id: ChunkId) -> Result<OpenChunk, ReadError> {
+    fn open_chunk(&self, id: ChunkId) -> Result<Arc<OpenChunk>, ReadError> {
         if let Some(chunk) = self.open.get(&id) {
             return Ok(chunk);
         }
-        let file = self.disk.open(&self.path(id), OpenMode::Read).map_err(|error| self.failed(id, error))?;
+        let file =
+            self.disk.open(&self.path(id), OpenMode::Read).map_err(|error| self.classify_error(id, error))?;
         // This read cannot pass the end: each chunk has at least one block, which is longer than any header.
         let mut header = [0; HEADER_BYTES_MAX];
-        read_exact_at(&*file, &mut header, 0).map_err(|error| self.failed(id, error))?;
-        let chunk = Arc::new((file, ChunkHeader::decode(&header).ok_or_else(|| self.note_damaged(id))?));
+        read_exact_at(&*file, &mut header, 0).map_err(|error| self.classify_error(id, error))?;
+        let header = ChunkHeader::decode(&header).ok_or_else(|| self.note_damaged(id))?;
+        let chunk = Arc::new(OpenChunk { file, header });
         self.open.insert(id, chunk.clone());
         Ok(chunk)
     }
 
-    /// All files, sorted. With `tidy`, the unfinished files of an earlier process are removed, so no file may be stored
-    /// during the call.
-    pub(crate) fn list(&self, tidy: bool) -> io::Result<Vec<ChunkId>> {
+    /// All files, sorted.
+    pub(crate) fn list(&self) -> io::Result<Vec<ChunkId>> {
+        self.scan_shards(false)
+    }
+
+    /// Like [`Store::list`], and removes the unfinished files of an earlier process. No file may be stored during the
+    /// call.
+    pub(crate) fn remove_unfinished_and_list(&self) -> io::Result<Vec<ChunkId>> {
+        self.scan_shards(true)
+    }
+
+    fn scan_shards(&self, removes_unfinished: bool) -> io::Result<Vec<ChunkId>> {
         let mut files = Vec::new();
         for shard in (0..16).map(|number| self.shard(number)) {
             let entries = match self.disk.list(&shard) {
@@ -319,7 +363,7 @@ impl Store {
             };
             for name in entries.iter().filter_map(|entry| entry.name.to_str()) {
                 files.extend(ChunkId::parse(name));
-                if tidy && name.ends_with(UNFINISHED) {
+                if removes_unfinished && name.ends_with(UNFINISHED) {
                     self.disk.remove(&shard.join(name))?;
                 }
             }

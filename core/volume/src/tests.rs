@@ -49,7 +49,7 @@ async fn fill(device: &dyn Device, mib: u8) -> Result<(), Error> {
 
 fn files(engine: &Engine) -> Vec<PathBuf> {
     let store = &engine.storage.store;
-    store.list(false).unwrap().into_iter().map(|file| store.path(file)).collect()
+    store.list().unwrap().into_iter().map(|file| store.path(file)).collect()
 }
 
 fn disk(world: &World) -> Arc<dyn Disk> {

@@ -39,15 +39,18 @@ pub(crate) enum Policy {
 pub(super) struct Allowance {
     pub(super) blocks: u64,
     /// Whether work was left for a later step.
-    pub(super) has_refused: bool,
+    pub(super) has_deferred_work: bool,
 }
 
 impl Allowance {
+    /// Deducts `blocks`, if that many remain.
     fn take(&mut self, blocks: u32) -> bool {
-        let left = self.blocks.checked_sub(blocks.into());
-        self.blocks = left.unwrap_or(self.blocks);
-        self.has_refused |= left.is_none();
-        left.is_some()
+        let Some(remaining) = self.blocks.checked_sub(blocks.into()) else {
+            self.has_deferred_work = true;
+            return false;
+        };
+        self.blocks = remaining;
+        true
     }
 }
 
@@ -61,13 +64,13 @@ enum Slot {
         pack: u16,
         position: u8,
     },
-    /// In the log, or in a pack that is being emptied.
-    Loose,
+    /// Still needs a file: it is in the log, or in a pack that is being emptied.
+    Unpacked,
 }
 
 pub(super) struct Draft {
     /// The first block of the page.
-    origin: u32,
+    page_start: u32,
     chunks: BTreeMap<u16, SizedFile>,
     packs: Vec<SizedFile>,
     /// The blocks of the chunks that have patches or changes.
@@ -77,10 +80,10 @@ pub(super) struct Draft {
 impl Draft {
     /// The page `number` with the changes that the log has for it.
     pub(super) fn new(number: u32, page: &Page, newer: &[Extent]) -> Self {
-        let origin = number * PAGE_BLOCKS;
+        let page_start = number * PAGE_BLOCKS;
         let chunks = page.chunks.clone();
         let packs = page.packs.clone();
-        let mut draft = Self { origin, chunks, packs, changed: BTreeMap::new() };
+        let mut draft = Self { page_start, chunks, packs, changed: BTreeMap::new() };
         for patch in &page.patches {
             for (slot, position) in draft.slots(&patch.blocks()).iter_mut().zip(patch.position..=u8::MAX) {
                 *slot = if patch.pack == ZEROS {
@@ -91,13 +94,13 @@ impl Draft {
             }
         }
         for extent in newer {
-            let mut next = extent.blocks.start - origin;
-            let end = extent.blocks.end - origin;
+            let mut next = extent.blocks.start - page_start;
+            let end = extent.blocks.end - page_start;
             while next < end {
                 let position = Page::position(next / CHUNK_BLOCKS);
                 let part = next..end.min((next + 1).next_multiple_of(CHUNK_BLOCKS));
                 let slot = match extent.data {
-                    Some(_) => Slot::Loose,
+                    Some(_) => Slot::Unpacked,
                     None if draft.chunks.contains_key(&position) => Slot::Zero,
                     None => Slot::Unchanged,
                 };
@@ -128,7 +131,7 @@ impl Draft {
     pub(super) fn chunks_to_rewrite(&self, policy: Policy, allowance: &mut Allowance) -> Vec<u32> {
         let mut chosen = Vec::new();
         for (position, slots) in &self.changed {
-            let mut loose = 0;
+            let mut unpacked = 0;
             let mut packed = 0;
             let mut zeros = 0;
             for slot in slots {
@@ -136,19 +139,21 @@ impl Draft {
                     Slot::Unchanged => {}
                     Slot::Zero => zeros += 1,
                     Slot::Packed { .. } => packed += 1,
-                    Slot::Loose => loose += 1,
+                    Slot::Unpacked => unpacked += 1,
                 }
             }
-            let changed = loose + packed + zeros;
+            let changed = unpacked + packed + zeros;
             let stored = self.chunks.get(position).map_or(0, blocks_in);
+            // The older blocks that a rewrite would have to copy.
             let copied = packed + stored.min(CHUNK_BLOCKS - changed);
-            // A rewrite pays if much of the chunk has changed or was zeroed, if space is short, or if it copies no
-            // older block and does not make a tiny file.
-            let pays = changed >= REWRITE_FROM
-                || stored > 0 && (2 * zeros >= stored || policy == Policy::SaveSpace)
-                || copied == 0 && (loose == 0 || loose >= OWN_FILE_FROM);
-            if policy == Policy::WholeChunks || pays && allowance.take(copied) {
-                chosen.push(self.origin / CHUNK_BLOCKS + u32::from(*position));
+            let is_much_changed = changed >= REWRITE_FROM;
+            let is_mostly_zeroed = stored > 0 && 2 * zeros >= stored;
+            let saves_space = stored > 0 && policy == Policy::SaveSpace;
+            let makes_tiny_file = (1..OWN_FILE_FROM).contains(&unpacked);
+            let is_cheap = copied == 0 && !makes_tiny_file;
+            let is_worthwhile = is_much_changed || is_mostly_zeroed || saves_space || is_cheap;
+            if policy == Policy::WholeChunks || (is_worthwhile && allowance.take(copied)) {
+                chosen.push(self.page_start / CHUNK_BLOCKS + u32::from(*position));
             }
         }
         chosen
@@ -171,6 +176,7 @@ impl Draft {
             }
         }
         let all_live: u32 = live.iter().sum();
+        // The packs in use, those with the fewest live blocks first.
         let packs = live.into_iter().zip((0..).zip(self.packs.iter().copied()));
         let mut packs: Vec<(u32, (u16, SizedFile))> = packs.filter(|(live, _)| *live > 0).collect();
         packs.sort_unstable();
@@ -183,7 +189,11 @@ impl Draft {
         let mut chosen = Vec::new();
         for (live, (pack, file)) in packs {
             let is_needed = chosen.len() < surplus || dead > all_live + DEAD_BLOCKS_SLACK;
-            if !is_needed || count - chosen.len() < PACKS_MAX && !allowance.take(live) {
+            if !is_needed {
+                break;
+            }
+            let ignores_allowance = count - chosen.len() >= PACKS_MAX;
+            if !ignores_allowance && !allowance.take(live) {
                 break;
             }
             dead -= dead_in(live, &file);
@@ -192,16 +202,16 @@ impl Draft {
         chosen
     }
 
-    /// Makes the blocks of these packs loose, and returns all loose blocks of the volume in order.
-    pub(super) fn loosen(&mut self, mut packs: Vec<u16>) -> Vec<u32> {
+    /// Empties these packs, and returns all blocks that now need a pack, in order and by their number in the volume.
+    pub(super) fn blocks_to_pack(&mut self, mut packs: Vec<u16>) -> Vec<u32> {
         packs.sort_unstable();
         for slot in self.changed.values_mut().flatten() {
             if matches!(slot, Slot::Packed { pack, .. } if packs.binary_search(pack).is_ok()) {
-                *slot = Slot::Loose;
+                *slot = Slot::Unpacked;
             }
         }
-        let loose = self.all_slots().filter(|(_, slot)| *slot == Slot::Loose);
-        loose.map(|(block, _)| self.origin + block).collect()
+        let unpacked = self.all_slots().filter(|(_, slot)| *slot == Slot::Unpacked);
+        unpacked.map(|(block, _)| self.page_start + block).collect()
     }
 
     /// Records a new pack that has these blocks of the volume. `file` is `None` if they are all zero.
@@ -209,9 +219,9 @@ impl Draft {
         let pack = self.packs.len() as u16;
         self.packs.extend(file);
         for (block, position) in blocks.iter().zip(0..=u8::MAX) {
-            let block = block - self.origin;
-            self.slots(&(block..block + 1))
-                .fill(file.map_or(Slot::Zero, |_| Slot::Packed { pack, position }));
+            let block = block - self.page_start;
+            let slot = if file.is_some() { Slot::Packed { pack, position } } else { Slot::Zero };
+            self.slots(&(block..block + 1)).fill(slot);
         }
     }
 
@@ -219,14 +229,14 @@ impl Draft {
     pub(super) fn finish(self) -> Page {
         let mut packs = Vec::new();
         let mut patches = Vec::<Patch>::new();
-        let mut numbers = vec![None; self.packs.len()];
+        let mut new_pack_numbers = vec![None; self.packs.len()];
         for (block, slot) in self.all_slots() {
             let (pack, position) = match slot {
                 Slot::Unchanged => continue,
-                Slot::Loose => unreachable!("each loose block was put into a pack"),
+                Slot::Unpacked => unreachable!("each loose block was put into a pack"),
                 Slot::Zero => (ZEROS, (block % CHUNK_BLOCKS) as u8),
                 Slot::Packed { pack, position } => {
-                    let number = numbers[usize::from(pack)].get_or_insert_with(|| {
+                    let number = new_pack_numbers[usize::from(pack)].get_or_insert_with(|| {
                         packs.push(self.packs[usize::from(pack)]);
                         (packs.len() - 1) as u16
                     });
@@ -234,8 +244,10 @@ impl Draft {
                 }
             };
             match patches.last_mut() {
+                // Extend the last patch if this block follows it both in the chunk and in the pack.
                 Some(last)
-                    if (last.blocks().end, last.pack) == (block, pack)
+                    if last.blocks().end == block
+                        && last.pack == pack
                         && block % CHUNK_BLOCKS > 0
                         && position.checked_sub(1) == Some(last.position + last.further) =>
                 {

@@ -7,21 +7,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_runtime::timeout;
 
-use super::{OpenVolume, PinnedBase, RETRY_AFTER};
+use super::{OpenVolume, Parts, PinnedBase, RETRY_AFTER};
 use crate::catalog::{Base, Command};
 use crate::compaction::Policy;
 use crate::error::Error;
 use crate::extents::Extents;
 
 /// How often the task checks whether the log needs compaction.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// A log that has not grown for this long is compacted.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// A log that zeroes this many bytes is compacted after `ZEROED_LOOKS` more checks, so that their space is freed.
+/// A log that zeroes this many bytes is compacted after `ZEROED_CHECKS` more checks, so that their space is freed.
 const ZEROED_BYTES: u64 = 8 << 20;
-const ZEROED_LOOKS: u32 = 3;
+const ZEROED_CHECKS: u32 = 3;
 
 /// Each new attempt after a failed compaction begins a new log segment, until the log has this many.
 const SEGMENTS_MAX: usize = 8;
@@ -30,7 +30,7 @@ const SEGMENTS_MAX: usize = 8;
 const FAILED_PAUSE: Duration = Duration::from_secs(2);
 
 impl OpenVolume {
-    pub(super) async fn keep(self: Arc<Self>) {
+    pub(super) async fn run_background_task(self: Arc<Self>) {
         let work = async {
             tokio::select! {
                 biased;
@@ -89,7 +89,7 @@ impl OpenVolume {
     async fn renew(&self) -> Result<(), Error> {
         let Some(replicas) = self.storage.replicas() else { return Ok(()) };
         if self.is_local() {
-            let log = self.parts()?.0;
+            let log = self.parts()?.log;
             self.replicate(&log, log.last()).await?;
         }
         self.submit(Command::Renew { fence: self.fence.clone(), member: replicas.member() }, Bytes::new())
@@ -99,38 +99,45 @@ impl OpenVolume {
     async fn keep_compacting(&self) -> Error {
         let clock = &*self.storage.runtime.clock;
         let mut progress = self.progress.subscribe();
-        let mut seen = 0;
+        let mut last_seen = 0;
         let mut grew_at = clock.monotonic();
-        let mut zeroed_looks = 0;
+        let mut zeroed_checks = 0;
         let mut frozen = None;
-        let mut looked_at = clock.monotonic();
+        let mut space_checked_at = clock.monotonic();
         let mut unmerged = BTreeSet::new();
         loop {
-            let (log, base) = match self.parts() {
-                Ok((log, base)) => (log, base.lease.base.sequence),
+            let (log, base_sequence) = match self.parts() {
+                Ok(Parts { log, base }) => (log, base.lease.base.sequence),
                 Err(why) => return why,
             };
-            if std::mem::replace(&mut seen, log.last()) != seen {
+
+            // Notice new records.
+            let last = log.last();
+            if last != last_seen {
+                last_seen = last;
                 grew_at = clock.monotonic();
-                if clock.monotonic() >= looked_at + LOOK_EVERY {
-                    looked_at = clock.monotonic();
+                if clock.monotonic() >= space_checked_at + CHECK_EVERY {
+                    space_checked_at = clock.monotonic();
                     if self.is_short_of_room(&log).await {
-                        self.want(seen);
+                        self.request_compaction(last_seen);
                     }
                 }
             }
-            zeroed_looks = if log.backlog().zeroed >= ZEROED_BYTES { zeroed_looks + 1 } else { 0 };
-            let is_released = self.life.borrow().is_released;
-            let is_wanted = progress.borrow_and_update().wanted > base;
+
+            // Decide whether the log needs compaction.
+            zeroed_checks = if log.backlog().zeroed >= ZEROED_BYTES { zeroed_checks + 1 } else { 0 };
+            let is_released = self.lifecycle.borrow().is_released;
+            let is_wanted = progress.borrow_and_update().wanted > base_sequence;
+            let must_finish = is_released || frozen.is_some();
             // A log that is merely long waits for the merges, or patches would pile up under constant writes.
-            let is_urgent = is_released
-                || frozen.is_some()
-                || is_wanted && log.backlog().bytes < self.storage.settings.compact_bytes;
+            let is_urgent =
+                must_finish || (is_wanted && log.backlog().bytes < self.storage.settings.compact_bytes);
             let is_due = is_wanted
-                || is_released
-                || frozen.is_some()
-                || zeroed_looks > ZEROED_LOOKS
+                || must_finish
+                || zeroed_checks > ZEROED_CHECKS
                 || clock.monotonic() >= grew_at + IDLE;
+
+            // Do the first that applies: adopt a newer base, merge patches, compact, close the lease, or wait.
             let done = match self.adopt().await {
                 Ok(true) => Ok(()),
                 Ok(false) if !unmerged.is_empty() && !is_urgent => {
@@ -140,7 +147,9 @@ impl OpenVolume {
                     });
                     Ok(())
                 }
-                Ok(false) if is_due && seen > base => self.compact(&mut frozen, &mut unmerged).await,
+                Ok(false) if is_due && last_seen > base_sequence => {
+                    self.compact(&mut frozen, &mut unmerged).await
+                }
                 Ok(false) if is_released => {
                     match self.submit(Command::Close(self.fence.clone()), Bytes::new()).await {
                         Ok(()) => return self.lease_lost(),
@@ -150,18 +159,21 @@ impl OpenVolume {
                 Ok(false) => {
                     frozen = None;
                     drop(log);
-                    let _ = timeout(clock, LOOK_EVERY, progress.changed()).await;
+                    let _ = timeout(clock, CHECK_EVERY, progress.changed()).await;
                     continue;
                 }
                 Err(error) => Err(error),
             };
+
+            // Report a failure, and back off.
             let Err(error) = done else { continue };
             let pause = if matches!(error, Error::Unavailable(_)) { RETRY_AFTER } else { FAILED_PAUSE };
             self.progress.send_modify(|progress| {
                 if progress.problem.is_none() {
                     tracing::warn!(volume = %self.fence.name, %error, "cannot compact the log of a volume");
                 }
-                (progress.failures, progress.problem) = (progress.failures + 1, Some(error));
+                progress.failures += 1;
+                progress.problem = Some(error);
             });
             clock.sleep(pause).await;
         }
@@ -174,7 +186,7 @@ impl OpenVolume {
         unmerged: &mut BTreeSet<u32>,
     ) -> Result<(), Error> {
         let storage = &self.storage;
-        let (log, old) = self.parts()?;
+        let Parts { log, base: old } = self.parts()?;
         let earlier = frozen.take().filter(|(sequence, _)| *sequence > old.lease.base.sequence);
         let (sequence, extents) = match earlier {
             Some(earlier) if log.segment_count() >= SEGMENTS_MAX => frozen.insert(earlier),
@@ -193,7 +205,7 @@ impl OpenVolume {
     async fn merge(&self, pages: BTreeSet<u32>) -> Result<BTreeSet<u32>, Error> {
         // Free the files that the last step has replaced, so that the space of the steps does not add up.
         self.storage.collect().await?;
-        let old = self.parts()?.1;
+        let old = self.parts()?.base;
         self.step(&old.lease.base, old.lease.base.sequence, &Extents::default(), pages).await
     }
 
@@ -209,8 +221,8 @@ impl OpenVolume {
         let name = &self.fence.name;
         let step = storage.next_step(&old.root, unmerged).await?;
         let is_merge = sequence == old.sequence;
-        let is_understood = step.policy != Policy::WholeChunks;
-        if is_merge && !is_understood {
+        let all_read_patches = step.policy != Policy::WholeChunks;
+        if is_merge && !all_read_patches {
             return Ok(BTreeSet::new());
         }
         let compacted = storage.compact(&old.root, newer, step).await?;
@@ -219,7 +231,7 @@ impl OpenVolume {
         }
         storage.stage(name, Some(self.fence.clone()), &compacted.root, &compacted.new).await?;
         let base = Base { root: compacted.root, sequence, merges: if is_merge { old.merges + 1 } else { 0 } };
-        let after = is_understood.then(|| old.version());
+        let after = all_read_patches.then(|| old.version());
         storage.change(name, Command::Checkpoint { fence: self.fence.clone(), base, after }).await?;
         drop(compacted.pin);
         Ok(compacted.unmerged)
@@ -228,11 +240,13 @@ impl OpenVolume {
     /// Adopts a newer base or size from the catalog, and trims the log. Returns whether anything was newer.
     async fn adopt(&self) -> Result<bool, Error> {
         let storage = &self.storage;
-        let (log, old) = self.parts()?;
+        let Parts { log, base: old } = self.parts()?;
         let new = {
             let state = storage.state.borrow();
             let mut lease = old.lease.clone();
-            state.catalog().leased(&self.fence).inspect(|entry| lease.update(entry));
+            if let Some(entry) = state.catalog().leased(&self.fence) {
+                lease.update(entry);
+            }
             if lease == old.lease {
                 return Ok(false);
             }
@@ -242,14 +256,18 @@ impl OpenVolume {
         let directory = storage.logs().join(new.lease.directory());
         let sequence = new.lease.base.sequence;
         let lease = new.lease.clone();
+        // The log has the lock of the directory, so it must stay open until the file is written.
         let locked = log.clone();
         let write = move || lease.write(&*disk, &directory).map(|()| drop(locked));
         storage.runtime.blocking("volumes-adopt", write).await??;
-        if let Some((_, base)) = &mut *self.parts.lock() {
-            *base = new;
+        if let Some(parts) = &mut *self.parts.lock() {
+            parts.base = new;
         }
         // Report the progress before the trim, so that a sync does not look for the trimmed records.
-        self.progress.send_modify(|progress| (progress.compacted, progress.problem) = (sequence, None));
+        self.progress.send_modify(|progress| {
+            progress.compacted = sequence;
+            progress.problem = None;
+        });
         storage.runtime.blocking("volumes-trim", move || log.trim(sequence)).await??;
         self.keep_room_for_compaction();
         // Wake garbage collection: the chunks of the old base can be deleted now.

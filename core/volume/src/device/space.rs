@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dockless_runtime::{Allocation, DiskBudget, Priority};
 use parking_lot::Mutex;
 
-use super::OpenVolume;
+use super::{OpenVolume, Parts};
 use crate::api::BLOCK_BYTES;
 use crate::chunk::{CHUNK_BLOCKS, PAGE_CHUNKS};
 use crate::error::Error;
@@ -50,9 +50,11 @@ impl OpenVolume {
             Ok(allocation) => return Ok(allocation),
             Err(refusal) => refusal,
         };
-        let take = |left: u64| left.checked_sub(bytes / 2);
-        if !self.has_chunks_of(blocks).await?
-            && self.space.grace.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err()
+        // An overwrite is always allowed. A write that grows the volume must fit into the grace.
+        let take_grace = |grace: u64| grace.checked_sub(bytes / 2);
+        let is_overwrite = self.has_chunks_of(blocks).await?;
+        if !is_overwrite
+            && self.space.grace.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_grace).is_err()
         {
             return Err(refusal.into());
         }
@@ -62,7 +64,7 @@ impl OpenVolume {
     /// Resizes the space that is allocated for compaction to the current size of the log.
     pub(super) fn keep_room_for_compaction(&self) {
         let mut compaction = self.space.compaction.lock();
-        let backlog = self.parts.lock().as_ref().map_or(0, |(log, _)| log.backlog().bytes);
+        let backlog = self.parts.lock().as_ref().map_or(0, |parts| parts.log.backlog().bytes);
         compaction.resize(backlog);
     }
 
@@ -71,26 +73,24 @@ impl OpenVolume {
         let budget = self.storage.runtime.budget.clone();
         let log = log.clone();
         let compare = move || {
-            2 * log.chunk_count() * u64::from(CHUNK_BLOCKS) * BLOCK_BYTES
-                > budget.available(Priority::Compaction)
+            let changed_chunk_bytes = log.chunk_count() * u64::from(CHUNK_BLOCKS) * BLOCK_BYTES;
+            2 * changed_chunk_bytes > budget.available(Priority::Compaction)
         };
         self.storage.runtime.blocking("volumes-space", compare).await.unwrap_or(false)
     }
 
     /// Whether all chunks that a write touches have data already.
     async fn has_chunks_of(&self, blocks: &Range<u32>) -> Result<bool, Error> {
-        let (log, base) = self.parts()?;
-        let is_logged = |chunk: u32| {
-            let extents = log.find(&(chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS));
-            extents.iter().any(|extent| extent.data.is_some())
-        };
+        let Parts { log, base } = self.parts()?;
         for chunk in blocks.start / CHUNK_BLOCKS..=(blocks.end - 1) / CHUNK_BLOCKS {
-            if is_logged(chunk) {
+            let chunk_blocks = chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
+            let is_logged = log.find(&chunk_blocks).iter().any(|extent| extent.data.is_some());
+            if is_logged {
                 continue;
             }
             let Some(id) = base.lease.base.root.page(chunk / PAGE_CHUNKS) else { return Ok(false) };
             let page = self.storage.with_files(move |store| store.page(id)).await?;
-            if page.locate(&(chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS)).is_empty() {
+            if page.locate(&chunk_blocks).is_empty() {
                 return Ok(false);
             }
         }

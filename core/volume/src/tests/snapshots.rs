@@ -206,7 +206,7 @@ async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state(
     back_up(true).await;
     let checked = check(&disk, backup.path(), None, false).unwrap();
     assert!(checked.findings.is_empty() && checked.files == 4);
-    assert_eq!(crate::store::Store::new(disk.clone(), backup.path()).list(false).unwrap().len(), 4);
+    assert_eq!(crate::store::Store::new(disk.clone(), backup.path()).list().unwrap().len(), 4);
 }
 
 #[tokio::test]
