@@ -193,31 +193,32 @@ impl Position {
         let has_same_sender = survey.parent.map(|(_, node)| node) == parent;
         if !has_same_sender || (parent.is_some() && survey.owed < BACKLOG_MIN) {
             self.supplied = now;
-        } else if let Some(own) = now.rate_since(self.supplied, bytes, SUPPLIED_TIME) {
-            *link_rate = link_rate.max(own);
+        } else if let Some(supplied_rate) = now.rate_since(self.supplied, bytes, SUPPLIED_TIME) {
+            *link_rate = link_rate.max(supplied_rate);
             self.supplied = now;
-            let (own, other_speed) = match survey.parent {
-                Some((parent, _)) => (own.max(self.rate), parent.speed),
+            let (own_rate, compared_speed) = match survey.parent {
+                Some((parent, _)) => (supplied_rate.max(self.rate), parent.speed),
                 None => (*link_rate, survey.best_speed),
             };
-            let least = self.place.much_faster_than(self.place.speed_of(own));
-            let is_link_faster = self.place.speed_of(self.sent_rate) >= least;
+            let much_faster = self.place.much_faster_than(self.place.speed_of(own_rate));
+            let is_outpaced = compared_speed >= much_faster;
+            let has_sent_faster = self.place.speed_of(self.sent_rate) >= much_faster;
             self.bottleneck = match self.bottleneck {
-                Bottleneck::None if other_speed >= least && is_link_faster && self.place.is_from_queue() => {
+                Bottleneck::None if is_outpaced && has_sent_faster && self.place.is_from_queue() => {
                     Bottleneck::Uplink
                 }
-                _ if other_speed >= least => Bottleneck::OwnLink,
-                Bottleneck::OwnLink if survey.best_speed >= least => Bottleneck::OwnLink,
+                _ if is_outpaced => Bottleneck::OwnLink,
+                Bottleneck::OwnLink if survey.best_speed >= much_faster => Bottleneck::OwnLink,
                 _ => Bottleneck::None,
             };
         }
         let rate = self.rate.max(*link_rate);
-        self.place.speed =
-            self.place.speed_of(if self.bottleneck == Bottleneck::OwnLink { rate / 2.0 } else { rate });
+        let announced_rate = if self.bottleneck == Bottleneck::OwnLink { rate / 2.0 } else { rate };
+        self.place.speed = self.place.speed_of(announced_rate);
     }
 
     /// The last of the later nodes that this one holds up.
-    fn held_up<P>(&self, survey: &Survey<P>) -> Option<Place> {
+    fn last_held_up<P>(&self, survey: &Survey<P>) -> Option<Place> {
         let place = self.place;
         let best_speed = survey.best_speed.max(place.speed);
         let is_held_up = |later: Place, lead: isize| {
@@ -332,7 +333,8 @@ impl<P: Copy + Ord> Chain<P> {
     /// If that is this node, it leaves the place, because its parent cannot send two copies. With a ticket it gets one
     /// more chance at the end, where it delays few others. Otherwise it steps aside.
     pub fn on_skip(&mut self, skipped: Place) {
-        if !self.role().place().is_some_and(|own| own.is_at(skipped)) || self.wants_last_place() {
+        let is_own_place = self.role().place().is_some_and(|place| place.is_at(skipped));
+        if !is_own_place || self.wants_last_place() {
             return;
         }
         let has_ticket = self.queueing.move_to_end();
@@ -474,7 +476,7 @@ impl<P: Copy + Ord> Chain<P> {
                 let bottleneck_before = position.bottleneck;
                 let has_failed = position.has_failed(reading, before, waited, survey.piece_bytes);
                 position.measure_link(reading, self.parent, &mut self.link_rate, survey);
-                let held_up = position.held_up(survey);
+                let held_up = position.last_held_up(survey);
                 let is_measured_now = position.is_flowing && position.measured.at == reading.at;
                 if position.bottleneck == Bottleneck::Uplink && bottleneck_before != Bottleneck::Uplink {
                     self.slow_parent = self.parent;
@@ -494,7 +496,7 @@ impl<P: Copy + Ord> Chain<P> {
                     }
                 } else if let Some(later) = held_up {
                     self.move_behind(later);
-                } else if is_measured_now && let Some(last) = self.untried(place, survey) {
+                } else if is_measured_now && let Some(last) = self.place_after_turn(place, survey) {
                     self.move_behind(last);
                 }
             }
@@ -522,18 +524,19 @@ impl<P: Copy + Ord> Chain<P> {
     ///
     /// If the first node is slow and no two fast nodes follow each other, no node shows its speed. That is likely only
     /// in a short chain, so there the first two nodes give up the first place in turn.
-    fn untried(&self, own: Place, survey: &Survey<P>) -> Option<Place> {
+    fn place_after_turn(&self, place: Place, survey: &Survey<P>) -> Option<Place> {
         let is_among_first = match self.queueing.ticket() {
             Some(ticket) => ticket.predecessors.len() < TRIED_AS_FIRST && survey.receivers < PREDECESSORS,
             None => survey.receivers <= TRIED_AS_FIRST,
         };
-        let later = survey.later.values().map(|(later, _)| *later);
-        let is_faster =
-            later.clone().any(|later| later.speed > 0 && own.speed >= own.much_faster_than(later.speed));
+        let later_places = survey.later.values().map(|(later, _)| *later);
+        let is_faster = later_places
+            .clone()
+            .any(|later| later.speed > 0 && place.speed >= place.much_faster_than(later.speed));
         if self.parent.is_some() || self.moves > 0 || !is_among_first || is_faster {
             return None;
         }
-        later.max()
+        later_places.max()
     }
 
     fn move_behind(&mut self, later: Place) {

@@ -46,10 +46,10 @@ impl Control {
         match self {
             Self::Channel(number) => framed(9, &number.to_be_bytes()),
             Self::Open(text) => framed(10, text.as_bytes()),
-            Self::Accept { size, is_relay, knows_chains } => framed(
-                11,
-                &[&size.to_be_bytes()[..], &[u8::from(*is_relay) | u8::from(*knows_chains) << 1]].concat(),
-            ),
+            Self::Accept { size, is_relay, knows_chains } => {
+                let flags = u8::from(*is_relay) | u8::from(*knows_chains) << 1;
+                framed(11, &[&size.to_be_bytes()[..], &[flags]].concat())
+            }
             Self::Close => framed(12, &[]),
         }
     }

@@ -86,9 +86,9 @@ pub struct Exchange<P> {
     ready_since: Option<Duration>,
     /// When each wait began, by its kind, neighbour and piece.
     waits: BTreeMap<(Wait, P, usize), Duration>,
-    /// How often a neighbour has got a piece since it joined.
-    gained: u64,
-    entry: BlobOrigin,
+    /// The total number of pieces that the neighbours have got since they joined.
+    neighbour_gains: u64,
+    blob_origin: BlobOrigin,
     /// The role of this node in the chain, the places of others, and those of them that are a [`Role::Origin`].
     role: Role,
     places: BTreeMap<P, Place>,
@@ -104,9 +104,9 @@ pub struct Exchange<P> {
     awaited_since: Duration,
     /// See [`Chain::was_skipped`](crate::Chain::was_skipped).
     was_skipped: bool,
-    /// Whether some neighbours lack the latest status, and when all last got one for that reason.
-    has_untold_status: bool,
-    told_at: Duration,
+    /// Whether some neighbours lack the latest status, and when it was last sent to all for that reason.
+    has_unsent_status: bool,
+    status_sent_at: Duration,
     random: Rng,
 }
 
@@ -172,8 +172,8 @@ impl<P: Copy + Ord> Exchange<P> {
             unconfirmed_elsewhere: 0,
             ready_since: None,
             waits: BTreeMap::new(),
-            gained: 0,
-            entry: BlobOrigin::Neighbours,
+            neighbour_gains: 0,
+            blob_origin: BlobOrigin::Neighbours,
             role: Role::Unplaced,
             has_no_chain: false,
             places: BTreeMap::new(),
@@ -183,8 +183,8 @@ impl<P: Copy + Ord> Exchange<P> {
             supply: Supply::Chosen,
             awaited_since: Duration::ZERO,
             was_skipped: false,
-            has_untold_status: false,
-            told_at: Duration::ZERO,
+            has_unsent_status: false,
+            status_sent_at: Duration::ZERO,
             random: Rng::with_seed(seed),
         }
     }
@@ -212,7 +212,7 @@ impl<P: Copy + Ord> Exchange<P> {
     #[must_use]
     pub fn received_by_neighbours(&self, piece_bytes: u64) -> u64 {
         let receivers = self.neighbours.values().filter(|neighbour| !neighbour.is_source).count();
-        self.gained.saturating_mul(piece_bytes) / receivers.max(1) as u64
+        self.neighbour_gains.saturating_mul(piece_bytes) / receivers.max(1) as u64
     }
 
     /// Whether a neighbour has a piece that this node lacks.
@@ -225,30 +225,33 @@ impl<P: Copy + Ord> Exchange<P> {
     /// download from them then slows down no other node.
     #[must_use]
     pub fn shared_senders(&self) -> Vec<P> {
-        let is_shared = self.neighbours.values().any(|other| !other.status.lacks.is_empty());
+        let is_shared = self.neighbours.values().any(|neighbour| !neighbour.status.lacks.is_empty());
         if is_shared { self.offering().collect() } else { Vec::new() }
     }
 
     fn offering(&self) -> impl Iterator<Item = P> {
         let lacking = || (0..self.have.length()).filter(|piece| !self.have.contains(*piece));
-        let offering = self.neighbours.iter().filter(move |(_, one)| lacking().any(|piece| one.holds(piece)));
-        offering.map(|(node, _)| *node)
+        let has_offer = move |neighbour: &Neighbour| lacking().any(|piece| neighbour.holds(piece));
+        self.neighbours.iter().filter(move |(_, neighbour)| has_offer(neighbour)).map(|(node, _)| *node)
     }
 
     /// The status of this node, which some neighbours must learn: see [`Exchange::due`].
     #[must_use]
     pub fn status(&self) -> Status {
         let mut lacks = PieceSet::full(self.have.length());
-        self.have.iter().chain(self.arriving.keys().copied()).for_each(|piece| _ = lacks.remove(piece));
-        let first = (0..self.have.length()).find(|piece| !self.have.contains(*piece)).unwrap_or(0);
-        let next = self.wanted.filter(|piece| !self.have.contains(*piece)).unwrap_or(first);
+        for piece in self.have.iter().chain(self.arriving.keys().copied()) {
+            lacks.remove(piece);
+        }
+        let first_missing = (0..self.have.length()).find(|piece| !self.have.contains(*piece)).unwrap_or(0);
+        let next = self.wanted.filter(|piece| !self.have.contains(*piece)).unwrap_or(first_missing);
         let next = if self.is_awaited { next } else { self.have.length() };
         Status { lacks, inbound: self.arriving.len(), next }
     }
 
     /// Records whether a client waits for the blob, as it does at first. If none does, neighbours send other blobs first.
     pub fn set_awaited(&mut self, is_awaited: bool) {
-        if std::mem::replace(&mut self.is_awaited, is_awaited) != is_awaited {
+        if self.is_awaited != is_awaited {
+            self.is_awaited = is_awaited;
             self.notify_all();
         }
     }
@@ -272,7 +275,7 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Marks the status as due for all neighbours.
     pub fn notify_all(&mut self) {
-        self.has_untold_status = false;
+        self.has_unsent_status = false;
         for neighbour in self.neighbours.keys() {
             self.due.entry(*neighbour).or_default().status = true;
         }
@@ -290,36 +293,31 @@ impl<P: Copy + Ord> Exchange<P> {
             return false;
         }
         let before = self.neighbours.get(&from);
-        let is_news = |piece: &usize| {
+        let is_newly_offered = |piece: &usize| {
             !status.lacks.contains(*piece)
                 && !before.is_some_and(|before| before.holds(*piece))
                 && self.is_missing(*piece)
         };
-        let news: Vec<usize> = (0..self.have.length()).filter(is_news).collect();
+        let offers: Vec<usize> = (0..self.have.length()).filter(is_newly_offered).collect();
         match self.neighbours.get_mut(&from) {
             Some(neighbour) => {
-                let lacked = std::mem::replace(&mut neighbour.status, status).lacks.count();
+                let lacked_before = std::mem::replace(&mut neighbour.status, status).lacks.count();
                 neighbour.on_way.iter().for_each(|piece| _ = neighbour.status.lacks.remove(*piece));
-                self.gained += lacked.saturating_sub(neighbour.status.lacks.count()) as u64;
+                self.neighbour_gains += lacked_before.saturating_sub(neighbour.status.lacks.count()) as u64;
             }
             None => {
                 let is_source =
                     status.lacks.is_empty() && status.inbound == 0 && !self.relays.contains(&from);
-                let sent = 0;
-                let unconfirmed = 0;
-                let declined = 0;
-                let asks = None;
-                let on_way = BTreeSet::new();
                 let neighbour = Neighbour {
                     status,
-                    asks,
+                    asks: None,
                     is_source,
-                    sent,
-                    unconfirmed,
+                    sent: 0,
+                    unconfirmed: 0,
                     unwritten: 0,
                     elsewhere: Flow::default(),
-                    declined,
-                    on_way,
+                    declined: 0,
+                    on_way: BTreeSet::new(),
                     lags: false,
                     starved_of: None,
                 };
@@ -332,9 +330,9 @@ impl<P: Copy + Ord> Exchange<P> {
         if !self.asks_all {
             // Ask others for the pieces that this neighbour no longer holds: it may have lost the node that was sending
             // them.
-            self.ask_others(from);
-            let mut backlogs = if news.is_empty() { BTreeMap::new() } else { self.backlogs() };
-            news.into_iter().for_each(|piece| self.consider(piece, from, &mut backlogs));
+            self.reassign_lost(from);
+            let mut backlogs = if offers.is_empty() { BTreeMap::new() } else { self.backlogs() };
+            offers.into_iter().for_each(|piece| self.consider_asking(piece, from, &mut backlogs));
         }
         true
     }
@@ -353,6 +351,6 @@ impl<P: Copy + Ord> Exchange<P> {
         if self.arriving.len() < arriving {
             self.notify_all();
         }
-        self.ask_others(neighbour);
+        self.reassign_lost(neighbour);
     }
 }

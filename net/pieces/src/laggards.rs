@@ -79,12 +79,12 @@ impl<P: Copy + Ord> Laggards<P> {
     /// Records that a node has held up a piece for `waited`. The node then lags, unless it has sent other pieces
     /// meanwhile. Returns whether it has just begun to lag.
     pub fn overdue(&mut self, now: Duration, node: P, waited: Duration) -> bool {
-        let is_news = !self.lags(now, node);
         let is_busy = matches!(self.nodes.get(&node), Some(LastEvent::Delivered(at)) if now < *at + waited);
-        if is_news && !is_busy {
+        let begins_to_lag = !self.lags(now, node) && !is_busy;
+        if begins_to_lag {
             self.nodes.insert(node, LastEvent::Lagged(now));
         }
-        is_news && !is_busy
+        begins_to_lag
     }
 
     /// Whether `node` lags, so that other nodes are preferred.

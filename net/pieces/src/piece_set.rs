@@ -48,20 +48,20 @@ impl PieceSet {
 
     /// Adds a piece; returns whether it was missing. Pieces beyond the end are ignored.
     pub fn insert(&mut self, piece: usize) -> bool {
-        let missing = piece < self.length && !self.contains(piece);
-        if missing {
+        let is_new = piece < self.length && !self.contains(piece);
+        if is_new {
             self.words[piece / 64] |= 1 << (piece % 64);
         }
-        missing
+        is_new
     }
 
     /// Removes a piece; returns whether it was there.
     pub fn remove(&mut self, piece: usize) -> bool {
-        let there = self.contains(piece);
-        if there {
+        let was_present = self.contains(piece);
+        if was_present {
             self.words[piece / 64] &= !(1 << (piece % 64));
         }
-        there
+        was_present
     }
 
     /// The pieces in ascending order.
@@ -79,7 +79,7 @@ impl PieceSet {
     /// The pieces that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        let words = self.words.iter().zip(&other.words).map(|(one, other)| one & other);
+        let words = self.words.iter().zip(&other.words).map(|(word, other_word)| word & other_word);
         Self { words: words.collect(), length: self.length }
     }
 

@@ -61,12 +61,13 @@ impl<P: Copy + Eq> Queue<P> {
 
     /// Gives a node the last place, also if it had another. `None` if the chain would become too long.
     pub fn issue(&mut self, now: Duration, node: P) -> Option<Ticket<P>> {
-        self.nodes.retain(|(other, at)| *other != node && now < *at + FORGOTTEN_AFTER);
+        self.nodes.retain(|(queued, at)| *queued != node && now < *at + FORGOTTEN_AFTER);
         if self.nodes.len() == TICKETS_MAX {
+            // A full queue issues a ticket only if its oldest one is from before the burst.
             self.nodes.pop_front_if(|(_, at)| now >= *at + BURST)?;
         }
-        let first = self.nodes.len().saturating_sub(PREDECESSORS);
-        let predecessors = self.nodes.range(first..).map(|(other, _)| *other).collect();
+        let first_named = self.nodes.len().saturating_sub(PREDECESSORS);
+        let predecessors = self.nodes.range(first_named..).map(|(queued, _)| *queued).collect();
         let is_late = self.nodes.back().is_some_and(|(_, at)| now >= *at + LATE_AFTER);
         self.nodes.push_back((node, now));
         self.last_number = self.last_number.wrapping_add(1);

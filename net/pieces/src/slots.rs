@@ -29,7 +29,8 @@ pub struct Slots {
     stuck: usize,
     limit: usize,
     /// The highest rate of a single transfer in bytes per second, and when it ended.
-    fastest: (u64, Duration),
+    fastest_rate: u64,
+    fastest_at: Duration,
     window: Option<Window>,
 }
 
@@ -43,7 +44,7 @@ struct Window {
 
 impl Default for Slots {
     fn default() -> Self {
-        Self { active: 0, stuck: 0, limit: SPARE, fastest: (0, Duration::ZERO), window: None }
+        Self { active: 0, stuck: 0, limit: SPARE, fastest_rate: 0, fastest_at: Duration::ZERO, window: None }
     }
 }
 
@@ -71,17 +72,19 @@ impl Slots {
 
     /// Records that a piece of `bytes` was confirmed. Written bytes would not show the rate, since buffers take them at once.
     pub fn confirmed(&mut self, began: Duration, now: Duration, bytes: u64) {
-        let own = rate(bytes, now.saturating_sub(began));
-        if own > self.fastest.0 || now >= self.fastest.1 + FASTEST_FOR {
-            self.fastest = (own, now);
+        let piece_rate = rate(bytes, now.saturating_sub(began));
+        if piece_rate > self.fastest_rate || now >= self.fastest_at + FASTEST_FOR {
+            self.fastest_rate = piece_rate;
+            self.fastest_at = now;
         }
         let window = self.window.get_or_insert(Window { since: began, pieces: 0, bytes: 0 });
-        (window.pieces, window.bytes) = (window.pieces + 1, window.bytes + bytes);
+        window.pieces += 1;
+        window.bytes += bytes;
         let passed = now.saturating_sub(window.since);
         if passed >= WINDOW && window.pieces >= self.limit {
-            let unhindered = rate(window.bytes, passed).div_ceil(self.fastest.0);
+            let filling_uplink = rate(window.bytes, passed).div_ceil(self.fastest_rate);
             self.limit =
-                usize::try_from(unhindered).map_or(SLOTS_MAX, |count| (count + SPARE).min(SLOTS_MAX));
+                usize::try_from(filling_uplink).map_or(SLOTS_MAX, |count| (count + SPARE).min(SLOTS_MAX));
             self.window = Some(Window { since: now, pieces: 0, bytes: 0 });
         }
     }

@@ -51,13 +51,13 @@ impl<P> Supply<P> {
 impl<P: Copy + Ord> Exchange<P> {
     /// Records that this node brings the blob from an upstream registry, so it is the blob's [`Role::Origin`].
     pub fn bring_from_upstream(&mut self) {
-        self.entry = BlobOrigin::Upstream;
+        self.blob_origin = BlobOrigin::Upstream;
     }
 
     /// Records that this node brings the blob from another zone. It announces no place, which the other zone would take
     /// for one of its own.
     pub fn bring_from_other_zone(&mut self) {
-        self.entry = BlobOrigin::OtherZone;
+        self.blob_origin = BlobOrigin::OtherZone;
     }
 
     /// The role that this node announces to its neighbours.
@@ -82,7 +82,7 @@ impl<P: Copy + Ord> Exchange<P> {
         if before == role.place() && !is_new_origin {
             return;
         }
-        if role.place().is_none() && self.neighbours.contains_key(&from) && self.has_untold_status {
+        if role.place().is_none() && self.neighbours.contains_key(&from) && self.has_unsent_status {
             self.due.entry(from).or_default().status = true;
         }
         self.choose_parent();
@@ -90,24 +90,25 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Adds what [`Chain::update`] needs to know of a blob whose pieces have `piece_bytes`.
     pub fn survey(&self, piece_bytes: u64, survey: &mut Survey<P>) {
-        let own = self.have.count() + self.arriving.len();
+        let own_pieces = self.have.count() + self.arriving.len();
         for (place, node, neighbour) in self.placed() {
             survey.has_laggard |= neighbour.lags;
             survey.last_number = survey.last_number.max(place.number);
             survey.best_speed = survey.best_speed.max(place.speed);
             // An origin claims to have all pieces, and the nodes behind it get them first.
-            let is_later = self.role.place().is_none_or(|own| place > own && !self.has_origin());
+            let is_later = self.role.place().is_none_or(|own_place| place > own_place && !self.has_origin());
             if is_later && !neighbour.lags && !self.origins.contains(&node) {
                 let held = self.have.length() - neighbour.status.lacks.count();
-                survey.later.entry(node).or_insert((place, 0)).1 += held.cast_signed() - own.cast_signed();
+                let (_, lead) = survey.later.entry(node).or_insert((place, 0));
+                *lead += held.cast_signed() - own_pieces.cast_signed();
             }
         }
         if self.is_complete() || self.is_paused {
             return;
         }
         survey.piece_bytes = survey.piece_bytes.max(piece_bytes);
-        survey.receivers =
-            survey.receivers.max(self.neighbours.values().filter(|one| !one.is_source).count());
+        let receivers = self.neighbours.values().filter(|neighbour| !neighbour.is_source).count();
+        survey.receivers = survey.receivers.max(receivers);
         survey.has_no_chain |= self.has_no_chain;
         survey.owed += self.owed().map_or(0, |(_, pieces)| pieces);
         // An origin may fetch this blob only for others, and want no further ones.
@@ -119,7 +120,7 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Adopts the node's current role in the chain. Call this after each [`Chain::update`].
     pub fn follow(&mut self, now: Duration, chain: &Chain<P>) {
-        let role = match (chain.role(), self.entry) {
+        let role = match (chain.role(), self.blob_origin) {
             (_, BlobOrigin::OtherZone) => Role::Unplaced,
             // That the last pull had no chain says nothing about this blob.
             (Role::NoChain, _) if self.is_source => Role::Unplaced,
@@ -131,7 +132,7 @@ impl<P: Copy + Ord> Exchange<P> {
         if let Some(parent) = chain.parent()
             && is_new
             && !self.neighbours.contains_key(&parent)
-            && self.entry == BlobOrigin::Neighbours
+            && self.blob_origin == BlobOrigin::Neighbours
         {
             self.supply = Supply::Awaited(parent, now + PARENT_AWAITED_FOR);
             self.awaited_since = now;
@@ -140,15 +141,15 @@ impl<P: Copy + Ord> Exchange<P> {
         if has_moved {
             self.neighbours.keys().for_each(|node| self.due.entry(*node).or_default().role = true);
         }
-        if self.has_untold_status && (has_moved || now >= self.told_at + STATUS_EVERY) {
-            self.told_at = now;
+        if self.has_unsent_status && (has_moved || now >= self.status_sent_at + STATUS_EVERY) {
+            self.status_sent_at = now;
             self.notify_all();
         }
         if let Some(parent) = chain.busy_parent() {
             self.extend_wait_for(now, parent);
         }
         if matches!(self.supply, Supply::Awaited(_, until) if now >= until) {
-            self.set_supply(self.parent());
+            self.set_supply(self.best_supply());
         }
         self.choose_parent();
     }
@@ -166,7 +167,7 @@ impl<P: Copy + Ord> Exchange<P> {
     /// The neighbour that has announced a place.
     #[must_use]
     pub fn node_at(&self, place: Place) -> Option<P> {
-        self.places.iter().find(|(_, other)| other.is_at(place)).map(|(node, _)| *node)
+        self.places.iter().find(|(_, announced)| announced.is_at(place)).map(|(node, _)| *node)
     }
 
     /// The other receivers that have a place.
@@ -175,21 +176,23 @@ impl<P: Copy + Ord> Exchange<P> {
             self.places.iter().filter_map(|(node, place)| Some((*place, *node, self.neighbours.get(node)?)));
         placed.filter(|(place, node, neighbour)| {
             let is_receiver = !neighbour.is_source || self.origins.contains(node);
-            is_receiver && (self.is_source || self.role.place().is_none_or(|own| own.is_in_chain_of(*place)))
+            let is_same_chain = self.role.place().is_none_or(|own_place| own_place.is_in_chain_of(*place));
+            is_receiver && (self.is_source || is_same_chain)
         })
     }
 
     fn is_behind(&self, place: Place) -> bool {
-        self.role.place().is_some_and(|own| place < own)
+        self.role.place().is_some_and(|own_place| place < own_place)
     }
 
     /// Whether the blob enters the chain at one of its nodes.
     fn has_origin(&self) -> bool {
-        self.entry == BlobOrigin::Upstream
+        self.blob_origin == BlobOrigin::Upstream
             || self.placed().any(|(_, node, neighbour)| self.origins.contains(&node) && !neighbour.lags)
     }
 
-    fn parent(&self) -> Supply<P> {
+    /// The nearest earlier node that does not lag. In a ring, the first node takes the last one.
+    fn best_supply(&self) -> Supply<P> {
         if !matches!(self.role, Role::Placed(_)) {
             return Supply::Chosen;
         }
@@ -203,8 +206,8 @@ impl<P: Copy + Ord> Exchange<P> {
     pub(super) fn choose_parent(&mut self) {
         let is_waiting =
             matches!(self.supply, Supply::Awaited(node, _) if !self.neighbours.contains_key(&node));
-        if !(is_waiting && self.role.place().is_some()) {
-            self.set_supply(self.parent());
+        if !is_waiting || self.role.place().is_none() {
+            self.set_supply(self.best_supply());
         }
     }
 
@@ -220,10 +223,8 @@ impl<P: Copy + Ord> Exchange<P> {
         {
             self.neighbours.keys().for_each(|node| self.due.entry(*node).or_default().skip = Some(*place));
         }
-        let concerns = |node: &&P| {
-            [before, supply].iter().any(|one| [Supply::Chosen, Supply::Parent(**node)].contains(one))
-        };
-        for node in self.neighbours.keys().filter(concerns) {
+        let may_ask = |from: Supply<P>, node: P| from == Supply::Chosen || from == Supply::Parent(node);
+        for node in self.neighbours.keys().filter(|node| may_ask(before, **node) || may_ask(supply, **node)) {
             let due = self.due.entry(*node).or_default();
             *due = Due { status: true, asks: true, ..*due };
         }
@@ -237,23 +238,24 @@ impl<P: Copy + Ord> Exchange<P> {
         if self.is_complete() || self.have.is_empty() {
             return Vec::new();
         }
-        let timely = self.placed().filter(|(place, _, one)| self.is_behind(*place) && !one.lags);
+        let timely = self.placed().filter(|(place, _, neighbour)| self.is_behind(*place) && !neighbour.lags);
         let mut earlier = Vec::from_iter(timely.map(|(place, node, _)| (place, node)));
         earlier.sort_unstable();
         earlier.into_iter().rev().take(PARENTS_PROBED).map(|(_, node)| node).collect()
     }
 
+    /// The most urgent demand among the nodes of the chain that do not lag.
     pub(super) fn demand_of_chain(&self) -> Demand {
-        let demand = |one: &Neighbour| match one.asks.as_ref().filter(|asks| !asks.is_empty()) {
-            _ if one.unwritten > 0 => Demand::Now,
-            Some(asks) if asks.iter().any(|piece| self.have.contains(piece) && !one.holds(piece)) => {
+        let demand = |neighbour: &Neighbour| match neighbour.asks.as_ref().filter(|asks| !asks.is_empty()) {
+            _ if neighbour.unwritten > 0 => Demand::Now,
+            Some(asks) if asks.iter().any(|piece| self.have.contains(piece) && !neighbour.holds(piece)) => {
                 Demand::Now
             }
-            Some(asks) if asks.iter().any(|piece| !one.holds(piece)) => Demand::Later,
+            Some(asks) if asks.iter().any(|piece| !neighbour.holds(piece)) => Demand::Later,
             _ => Demand::Nothing,
         };
-        let timely = self.placed().filter(|(.., one)| !one.lags);
-        timely.map(|(.., one)| demand(one)).max().unwrap_or(Demand::Nothing)
+        let timely = self.placed().filter(|(.., neighbour)| !neighbour.lags);
+        timely.map(|(.., neighbour)| demand(neighbour)).max().unwrap_or(Demand::Nothing)
     }
 
     pub(super) fn has_room_for(&self, node: P) -> bool {
@@ -267,8 +269,8 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Whether a neighbour gets only what the chain leaves. The last node of the chain has time for it, unless the chain
     /// does not carry this blob.
     pub(super) fn gives_way(&self, node: P) -> bool {
-        let is_only_here = self.is_source && self.placed().all(|(.., one)| one.lags);
-        (self.lags(node) || self.aside.contains(&node)) && !is_only_here
+        let is_outside_chain = self.is_source && self.placed().all(|(.., neighbour)| neighbour.lags);
+        (self.lags(node) || self.aside.contains(&node)) && !is_outside_chain
     }
 
     /// The parent, if it has pieces that are not here, and their number.

@@ -6,26 +6,24 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Records that a neighbour begins to send a piece. Returns `false` if the neighbour must stop, because this node
     /// has the piece, already receives it, or is paused.
     pub fn begun(&mut self, from: P, piece: usize) -> bool {
-        let wanted =
-            piece < self.have.length() && !self.have.contains(piece) && !self.arriving.contains_key(&piece);
-        let wanted = wanted && !self.is_paused;
-        if wanted {
-            self.arriving.insert(piece, from);
-            let asked = self.asked[piece];
-            let has_low_latency = self.has_low_latency();
-            for (other, neighbour) in self.neighbours.iter().filter(|(other, _)| **other != from) {
-                // A neighbour needs the status if it could start a duplicate, or could ask for the piece. On a link with
-                // high latency, a holder sends only pieces that it was asked for.
-                let may_send =
-                    has_low_latency || neighbour.asks.is_none() || asked.is_none_or(|asked| asked == *other);
-                if !self.needs_each_status(*other, neighbour) {
-                    self.has_untold_status = true;
-                } else if may_send || !neighbour.holds(piece) {
-                    self.due.entry(*other).or_default().status = true;
-                }
+        if piece >= self.have.length() || !self.is_missing(piece) || self.is_paused {
+            return false;
+        }
+        self.arriving.insert(piece, from);
+        let asked = self.asked[piece];
+        let has_low_latency = self.has_low_latency();
+        for (node, neighbour) in self.neighbours.iter().filter(|(node, _)| **node != from) {
+            // A neighbour needs the status if it could start a duplicate, or could ask for the piece. On a link with
+            // high latency, a holder sends only pieces that it was asked for.
+            let may_send =
+                has_low_latency || neighbour.asks.is_none() || asked.is_none_or(|asked| asked == *node);
+            if !self.needs_each_status(*node, neighbour) {
+                self.has_unsent_status = true;
+            } else if may_send || !neighbour.holds(piece) {
+                self.due.entry(*node).or_default().status = true;
             }
         }
-        wanted
+        true
     }
 
     /// Records that a piece was received and verified.
@@ -40,10 +38,10 @@ impl<P: Copy + Ord> Exchange<P> {
                 self.due.entry(from).or_default().status = true;
             }
             Some(_) if self.role.place().is_some() && !self.is_complete() => {
-                let adjacent =
-                    self.neighbours.iter().filter(|(node, one)| self.needs_each_status(**node, one));
-                for node in Vec::from_iter(adjacent.map(|(node, _)| *node)) {
-                    self.due.entry(node).or_default().status = true;
+                for (node, neighbour) in &self.neighbours {
+                    if self.needs_each_status(*node, neighbour) {
+                        self.due.entry(*node).or_default().status = true;
+                    }
                 }
             }
             // This node has room for another piece, which any neighbour may send.

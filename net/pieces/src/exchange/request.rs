@@ -21,9 +21,10 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn asks(&self, neighbour: P) -> PieceSet {
         let mut asks = PieceSet::empty(self.have.length());
         for (piece, asked) in self.asked.iter().enumerate() {
-            let is_asked = match self.is_following() && self.wanted != Some(piece) {
-                true => self.supply.parent() == Some(neighbour),
-                false => asked.is_none_or(|asked| asked == neighbour),
+            let is_asked = if self.is_following() && self.wanted != Some(piece) {
+                self.supply.parent() == Some(neighbour)
+            } else {
+                asked.is_none_or(|asked| asked == neighbour)
             };
             if !self.is_paused && is_asked && !self.have.contains(piece) {
                 asks.insert(piece);
@@ -35,7 +36,8 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Pauses or resumes the exchange. A paused exchange asks for nothing. Only the pieces that have begun still
     /// arrive.
     pub fn set_paused(&mut self, is_paused: bool) {
-        if std::mem::replace(&mut self.is_paused, is_paused) != is_paused {
+        if self.is_paused != is_paused {
+            self.is_paused = is_paused;
             self.ask_anew();
         }
     }
@@ -51,7 +53,8 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Asks all neighbours for everything until the next piece arrives, because some do not send what they are asked for.
     pub fn ask_all(&mut self) {
         self.notify_all();
-        if !std::mem::replace(&mut self.asks_all, true) {
+        if !self.asks_all {
+            self.asks_all = true;
             (0..self.have.length()).for_each(|piece| self.ask(piece, None));
             self.ask_anew();
         }
@@ -59,14 +62,14 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Moves each request from a neighbour that is busy or withholds pieces to another neighbour that can forward the
     /// piece. Unlike [`Exchange::ask_all`], that causes at most one duplicate.
-    pub(super) fn ask_another(&mut self, instead_of: P) {
+    pub(super) fn reassign_requests(&mut self, instead_of: P) {
         for piece in 0..self.have.length() {
             if self.asked[piece] != Some(instead_of) || !self.is_missing(piece) {
                 continue;
             }
-            let others: Vec<P> = self.forwarders(piece).filter(|other| *other != instead_of).collect();
-            if let Some(other) = self.random.choice(others) {
-                self.ask(piece, Some(other));
+            let forwarders: Vec<P> = self.forwarders(piece).filter(|node| *node != instead_of).collect();
+            if let Some(forwarder) = self.random.choice(forwarders) {
+                self.ask(piece, Some(forwarder));
             }
         }
     }
@@ -74,11 +77,10 @@ impl<P: Copy + Ord> Exchange<P> {
     fn ask(&mut self, piece: usize, neighbour: Option<P>) {
         let before = std::mem::replace(&mut self.asked[piece], neighbour);
         if before != neighbour && !self.is_following() {
-            let concerns = |other: &&P| {
-                before.zip(neighbour).is_none_or(|(before, now)| before == **other || now == **other)
-            };
-            for other in self.neighbours.keys().filter(concerns) {
-                self.due.entry(*other).or_default().asks = true;
+            let affects_all = before.is_none() || neighbour.is_none();
+            let is_affected = |node: &&P| affects_all || before == Some(**node) || neighbour == Some(**node);
+            for node in self.neighbours.keys().filter(is_affected) {
+                self.due.entry(*node).or_default().asks = true;
             }
         }
     }
@@ -101,23 +103,23 @@ impl<P: Copy + Ord> Exchange<P> {
     /// The neighbour that was asked first keeps the request if it has little else to send, because a change would
     /// arrive after it has begun. Sources are asked only if no other neighbour has the piece, and share the work.
     /// `backlogs`: see [`Exchange::backlogs`].
-    pub(super) fn consider(&mut self, piece: usize, holder: P, backlogs: &mut BTreeMap<P, usize>) {
-        let sources = |exchange: &Self| exchange.neighbours.values().filter(|other| other.is_source).count();
-        let is_source = |other: P| self.neighbours.get(&other).is_some_and(|other| other.is_source);
+    pub(super) fn consider_asking(&mut self, piece: usize, holder: P, backlogs: &mut BTreeMap<P, usize>) {
+        let sources = || self.neighbours.values().filter(|neighbour| neighbour.is_source).count();
+        let is_source = |node: P| self.neighbours.get(&node).is_some_and(|neighbour| neighbour.is_source);
         let is_better = match self.asked[piece] {
             None => true,
             Some(current) if self.lags(current) != self.lags(holder) => self.lags(current),
             Some(current) if is_source(current) => {
-                !is_source(holder) || self.random.usize(0..sources(self).max(1)) == 0
+                !is_source(holder) || self.random.usize(0..sources().max(1)) == 0
             }
             Some(current) => {
-                let count = |neighbour| backlogs.get(&neighbour).copied().unwrap_or(0);
-                current != holder && !is_source(holder) && count(current) > count(holder) + 1
+                let backlog = |neighbour| backlogs.get(&neighbour).copied().unwrap_or(0);
+                current != holder && !is_source(holder) && backlog(current) > backlog(holder) + 1
             }
         };
         if is_better {
-            if let Some(before) = self.asked[piece].and_then(|before| backlogs.get_mut(&before)) {
-                *before = before.saturating_sub(1);
+            if let Some(backlog) = self.asked[piece].and_then(|current| backlogs.get_mut(&current)) {
+                *backlog = backlog.saturating_sub(1);
             }
             *backlogs.entry(holder).or_default() += 1;
             self.ask(piece, Some(holder));
@@ -125,18 +127,19 @@ impl<P: Copy + Ord> Exchange<P> {
     }
 
     /// Asks others for the pieces that a neighbour was asked for but does not have.
-    pub(super) fn ask_others(&mut self, instead_of: P) {
-        let has = |piece: usize| self.neighbours.get(&instead_of).is_some_and(|other| other.holds(piece));
-        let lost = |piece: &usize| {
-            self.asked[*piece] == Some(instead_of) && !self.have.contains(*piece) && !has(*piece)
+    pub(super) fn reassign_lost(&mut self, instead_of: P) {
+        let is_lost = |piece: &usize| {
+            self.asked[*piece] == Some(instead_of)
+                && !self.have.contains(*piece)
+                && !self.neighbours.get(&instead_of).is_some_and(|neighbour| neighbour.holds(*piece))
         };
-        let lost: Vec<usize> = (0..self.asked.len()).filter(lost).collect();
+        let lost: Vec<usize> = (0..self.asked.len()).filter(is_lost).collect();
         let mut backlogs = if lost.is_empty() { BTreeMap::new() } else { self.backlogs() };
         for piece in lost {
             self.ask(piece, None);
-            let holders = self.neighbours.iter().filter(|(_, other)| other.holds(piece));
+            let holders = self.neighbours.iter().filter(|(_, neighbour)| neighbour.holds(piece));
             let holders: Vec<P> = holders.map(|(holder, _)| *holder).collect();
-            holders.into_iter().for_each(|holder| self.consider(piece, holder, &mut backlogs));
+            holders.into_iter().for_each(|holder| self.consider_asking(piece, holder, &mut backlogs));
         }
     }
 
@@ -166,7 +169,7 @@ impl<P: Copy + Ord> Exchange<P> {
             let asked = self.asked[*piece].and_then(|asked| self.neighbours.get(&asked));
             neighbour.holds(*piece) && (!neighbour.is_source || asked.is_some_and(|asked| asked.is_source))
         };
-        let of_others: Vec<usize> = missing.into_iter().filter(may_ask).collect();
-        of_others.into_iter().step_by(2).for_each(|piece| self.ask(piece, Some(idle)));
+        let movable: Vec<usize> = missing.into_iter().filter(may_ask).collect();
+        movable.into_iter().step_by(2).for_each(|piece| self.ask(piece, Some(idle)));
     }
 }

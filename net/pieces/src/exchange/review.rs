@@ -34,19 +34,19 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Notes what this node waits for at `now`, and returns the neighbours for which it has waited for `patience`. If a
     /// neighbour keeps a client of this node waiting, others are asked instead. The caller does this several times a second.
     pub fn overdue(&mut self, now: Duration, patience: Duration) -> BTreeSet<P> {
-        let since = |wait| (wait, self.waits.get(&wait).copied().unwrap_or(now));
-        self.waits = self.current_waits().into_iter().map(since).collect::<BTreeMap<_, _>>();
+        let with_start = |wait| (wait, self.waits.get(&wait).copied().unwrap_or(now));
+        self.waits = self.current_waits().into_iter().map(with_start).collect::<BTreeMap<_, _>>();
         for (node, neighbour) in &mut self.neighbours {
             let since = self.waits.get(&(Wait::Client, *node, neighbour.status.next));
-            neighbour.starved_of =
-                since.filter(|since| now >= **since + STARVED_AFTER).map(|_| neighbour.status.next);
+            let is_starved = since.is_some_and(|since| now >= *since + STARVED_AFTER);
+            neighbour.starved_of = is_starved.then_some(neighbour.status.next);
         }
         // The neighbour gives the piece priority only after `STARVED_AFTER`, so the limit includes that time.
         let busy = self
             .waited(now, patience.saturating_add(STARVED_AFTER))
             .find(|(wait, _)| *wait == Wait::OwnClient);
         if let Some((_, neighbour)) = busy {
-            self.ask_another(neighbour);
+            self.reassign_requests(neighbour);
         }
         let overdue =
             self.waited(now, patience).filter(|(wait, _)| !matches!(wait, Wait::Client | Wait::OwnClient));
@@ -78,12 +78,14 @@ impl<P: Copy + Ord> Exchange<P> {
         }
         waits.extend(self.owed().map(|(parent, _)| (Wait::Any, parent, 0)));
         // A node with a place serves the chain first, so only its successor can tell whether it withholds pieces.
-        let is_free = |node: &P| !self.places.contains_key(node);
+        let is_unplaced = |node: &P| !self.places.contains_key(node);
         let may_wait = self.is_awaited && !self.is_paused && !self.is_following();
         for piece in 0..self.have.length() {
-            if let Some(asked) =
-                self.asked[piece].filter(|asked| may_wait && self.is_missing(piece) && is_free(asked))
-                && self.timely_holders(piece).any(|other| other != asked)
+            if let Some(asked) = self.asked[piece]
+                && may_wait
+                && self.is_missing(piece)
+                && is_unplaced(&asked)
+                && self.timely_holders(piece).any(|holder| holder != asked)
                 && self.forwarders(piece).count() <= RARE_HOLDERS_MAX
             {
                 waits.push((Wait::Begin, asked, piece));
@@ -95,7 +97,7 @@ impl<P: Copy + Ord> Exchange<P> {
             {
                 let holders = self
                     .forwarders(piece)
-                    .filter(|one| !self.neighbours[one].on_way.contains(&piece) && is_free(one));
+                    .filter(|node| !self.neighbours[node].on_way.contains(&piece) && is_unplaced(node));
                 waits.extend(holders.map(|holder| (Wait::Forwarding, holder, piece)));
             }
         }
@@ -126,7 +128,8 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn avoid(&mut self, lags: impl Fn(P) -> bool) {
         let mut recovered = Vec::new();
         for (node, neighbour) in &mut self.neighbours {
-            if std::mem::replace(&mut neighbour.lags, lags(*node)) && !neighbour.lags {
+            let has_lagged = std::mem::replace(&mut neighbour.lags, lags(*node));
+            if has_lagged && !neighbour.lags {
                 recovered.push(*node);
             }
         }
@@ -140,22 +143,23 @@ impl<P: Copy + Ord> Exchange<P> {
             if self.have.contains(piece) {
                 continue;
             }
-            let mut others: Vec<P> = self.timely_holders(piece).collect();
+            let mut holders: Vec<P> = self.timely_holders(piece).collect();
             // Ask another neighbour too. The lagging transfer goes on, and the copy that is complete first counts.
-            if !others.is_empty() && self.arriving.get(&piece).is_some_and(|from| self.lags(*from)) {
+            if !holders.is_empty() && self.arriving.get(&piece).is_some_and(|from| self.lags(*from)) {
                 self.failed(piece);
             }
             if let Some(asked) = self.asked[piece]
                 && self.is_missing(piece)
             {
-                others.retain(|other| self.lags(asked) || recovered.contains(other));
-                others.into_iter().for_each(|other| self.consider(piece, other, &mut backlogs));
+                holders.retain(|holder| self.lags(asked) || recovered.contains(holder));
+                holders.into_iter().for_each(|holder| self.consider_asking(piece, holder, &mut backlogs));
             }
         }
     }
 
     fn timely_holders(&self, piece: usize) -> impl Iterator<Item = P> {
-        self.neighbours.iter().filter(move |(_, one)| !one.lags && one.holds(piece)).map(|(node, _)| *node)
+        let timely = self.neighbours.iter().filter(|(_, neighbour)| !neighbour.lags);
+        timely.filter(move |(_, neighbour)| neighbour.holds(piece)).map(|(node, _)| *node)
     }
 
     /// The neighbours that have received a piece, and can be expected to pass it on.
@@ -164,8 +168,9 @@ impl<P: Copy + Ord> Exchange<P> {
     }
 
     fn is_requested(&self, piece: usize) -> bool {
-        let mut lacking = self.neighbours.values().filter(|one| !one.lags && !one.holds(piece));
-        lacking.any(|one| one.asks.as_ref().is_some_and(|asks| asks.contains(piece)))
+        let mut lacking =
+            self.neighbours.values().filter(|neighbour| !neighbour.lags && !neighbour.holds(piece));
+        lacking.any(|neighbour| neighbour.asks.as_ref().is_some_and(|asks| asks.contains(piece)))
     }
 }
 

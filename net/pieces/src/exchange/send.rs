@@ -134,7 +134,7 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Whether only one neighbour lacks pieces.
     fn has_one_receiver(&self) -> bool {
-        self.neighbours.values().filter(|other| !other.status.lacks.is_empty()).count() == 1
+        self.neighbours.values().filter(|neighbour| !neighbour.status.lacks.is_empty()).count() == 1
     }
 
     /// The pieces that were sent and are not confirmed.
@@ -146,10 +146,9 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn add_to(&self, traffic: &mut Traffic<P>) {
         traffic.unconfirmed += self.unconfirmed();
         traffic.chain = traffic.chain.max(self.demand_of_chain());
-        traffic.is_writing_outside |= self
-            .neighbours
-            .iter()
-            .any(|(node, one)| one.unwritten > 0 && !one.lags && !self.places.contains_key(node));
+        traffic.is_writing_outside |= self.neighbours.iter().any(|(node, neighbour)| {
+            neighbour.unwritten > 0 && !neighbour.lags && !self.places.contains_key(node)
+        });
         traffic.is_sending_aside |= self.receivers().any(|node| self.gives_way(node));
         self.neighbours.iter().for_each(|(node, neighbour)| traffic.add(*node, neighbour.flow()));
     }
@@ -167,7 +166,8 @@ impl<P: Copy + Ord> Exchange<P> {
             return None;
         };
         let limit = if urgency.is_dispensable { DISPENSABLE_PASSED_OVER_MAX } else { PASSED_OVER_MAX };
-        Some(Urgency { had_turn: now < *self.ready_since.get_or_insert(now) + limit, ..urgency })
+        let ready_since = *self.ready_since.get_or_insert(now);
+        Some(Urgency { had_turn: now < ready_since + limit, ..urgency })
     }
 
     /// Whether messages are quick compared with pieces.
@@ -195,35 +195,36 @@ impl<P: Copy + Ord> Exchange<P> {
     pub(super) fn propose(&mut self) -> Option<Choice<P>> {
         let nodes = self.neighbours.keys().copied();
         let giving_way = Vec::from_iter(nodes.filter(|node| !self.has_room_for(*node)));
-        let waiting = |to: &P, neighbour: &Neighbour| {
+        let is_ready = |to: &P, neighbour: &Neighbour| {
+            let is_placed = self.places.contains_key(to);
             // In the chain, pieces follow each other without a pause. Two at once would take twice as long on each link.
-            let has_room = match self.places.contains_key(to) {
-                true => neighbour.unwritten + neighbour.elsewhere.unwritten == 0,
-                false => neighbour.unconfirmed < UNCONFIRMED_MAX,
+            let has_room = if is_placed {
+                neighbour.unwritten + neighbour.elsewhere.unwritten == 0
+            } else {
+                neighbour.unconfirmed < UNCONFIRMED_MAX
             };
-            let has_asked =
-                !self.places.contains_key(to) || neighbour.asks.as_ref().is_none_or(|asks| !asks.is_empty());
+            let has_asked = !is_placed || neighbour.asks.as_ref().is_none_or(|asks| !asks.is_empty());
             has_room && has_asked && !giving_way.contains(to) && neighbour.status.inbound < INBOUND_MAX
         };
-        let alone = self.has_one_receiver();
+        let has_one_receiver = self.has_one_receiver();
         let has_low_latency = self.has_low_latency();
         let mut best: Option<(Rank, P, usize)> = None;
         let mut ties = 0;
-        for (to, neighbour) in self.neighbours.iter().filter(|(to, neighbour)| waiting(to, neighbour)) {
+        for (to, neighbour) in self.neighbours.iter().filter(|(to, neighbour)| is_ready(to, neighbour)) {
             let is_unplaced = !self.places.contains_key(to);
             let held = self.have.length() - neighbour.status.lacks.count();
             let progress = held * PROGRESS_STEPS / self.have.length().max(1);
-            let all = neighbour.flow().plus(neighbour.elsewhere);
-            let inbound = if has_low_latency { all.inbound } else { 0 };
-            let load =
-                Load { ahead: if self.is_source { all.sent } else { all.sent / AHEAD_PIECES }, inbound };
+            let all_blobs = neighbour.flow().plus(neighbour.elsewhere);
+            let inbound = if has_low_latency { all_blobs.inbound } else { 0 };
+            let ahead = if self.is_source { all_blobs.sent } else { all_blobs.sent / AHEAD_PIECES };
+            let load = Load { ahead, inbound };
             // A source is spared: others can send most of what its neighbours lack.
             let may_send_unasked = has_low_latency
                 && is_unplaced
                 && !self.is_source
                 && neighbour.unconfirmed == 0
                 && inbound < IDLE_INBOUND_MAX
-                && all.missing <= LAST_PIECES
+                && all_blobs.missing <= LAST_PIECES
                 && neighbour.declined < DECLINED_MAX;
             for piece in neighbour.status.lacks.intersection(&self.have).iter() {
                 let is_asked = neighbour.asks.as_ref().is_none_or(|asks| asks.contains(piece));
@@ -245,24 +246,25 @@ impl<P: Copy + Ord> Exchange<P> {
                     group: piece / GROUP_PIECES,
                 };
                 match best {
-                    Some((least, ..)) if least < rank => continue,
-                    Some((least, ..)) if least == rank => ties += 1,
+                    Some((best_rank, ..)) if best_rank < rank => continue,
+                    Some((best_rank, ..)) if best_rank == rank => ties += 1,
                     _ => ties = 1,
                 }
                 // Break ties at random, so that different senders choose differently. A single receiver gets the pieces
                 // in their order, which its clients can read at once.
-                if ties == 1 || !alone && self.random.u32(0..ties) == 0 {
+                if ties == 1 || (!has_one_receiver && self.random.u32(0..ties) == 0) {
                     best = Some((rank, *to, piece));
                 }
             }
         }
         let (rank, to, piece) = best?;
         let status = &self.neighbours.get(&to)?.status;
+        let is_repeat_of_source = self.is_source && rank.times_sent > 0;
         let urgency = Urgency {
             had_turn: true,
             can_wait: rank.can_wait,
             is_unplaced: rank.is_unplaced,
-            is_dispensable: rank.is_unrequested || rank.is_dead_end || self.is_source && rank.times_sent > 0,
+            is_dispensable: rank.is_unrequested || rank.is_dead_end || is_repeat_of_source,
             is_background: status.next >= self.have.length(),
             missing: status.lacks.count(),
         };
@@ -276,11 +278,11 @@ impl<P: Copy + Ord> Exchange<P> {
             neighbour.unwritten = neighbour.unwritten.saturating_sub(1);
         }
         if self.has_one_receiver() {
-            self.release(to);
+            self.reduce_unconfirmed(to);
         }
     }
 
-    fn release(&mut self, to: P) {
+    fn reduce_unconfirmed(&mut self, to: P) {
         if let Some(neighbour) = self.neighbours.get_mut(&to) {
             neighbour.unconfirmed = neighbour.unconfirmed.saturating_sub(1);
         }
@@ -296,7 +298,7 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Records that a neighbour has confirmed a piece, or that the transfer was given up.
     pub fn confirmed(&mut self, to: P, piece: usize) {
-        self.release(to);
+        self.reduce_unconfirmed(to);
         if let Some(neighbour) = self.neighbours.get_mut(&to)
             && neighbour.on_way.remove(&piece)
         {

@@ -379,7 +379,7 @@ fn a_late_piece_is_asked_of_one_other_neighbour_and_not_of_the_source() {
     exchange.on_status('a', status(&[2, 3, 4, 5, 6, 7], 0, 0));
     exchange.on_status('b', status(&[1, 2, 3, 4, 5, 6, 7], 0, 0));
     let before = asked(&exchange, 0);
-    exchange.ask_another(before.parse().unwrap());
+    exchange.reassign_requests(before.parse().unwrap());
     assert_eq!(
         [0, 1, 2].map(|piece| asked(&exchange, piece)),
         ["ab".replace(&before, ""), "a".into(), "s".into()]
