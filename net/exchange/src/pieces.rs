@@ -167,16 +167,14 @@ impl Pieces {
     fn insert(&self, blob: Arc<SharedBlob>) -> Arc<SharedBlob> {
         let mut blobs = self.blobs();
         blobs.retain(|_, blob| blob.strong_count() > 0);
-        match blobs.get(&blob.digest).and_then(Weak::upgrade) {
-            Some(other) => other,
-            None => {
-                blobs.insert(blob.digest.clone(), Arc::downgrade(&blob));
-                drop(blobs);
-                self.inserted.notify_one();
-                self.update_chain();
-                blob
-            }
+        if let Some(running) = blobs.get(&blob.digest).and_then(Weak::upgrade) {
+            return running;
         }
+        blobs.insert(blob.digest.clone(), Arc::downgrade(&blob));
+        drop(blobs);
+        self.inserted.notify_one();
+        self.update_chain();
+        blob
     }
 
     /// Whether this node has just received a blob.
@@ -193,8 +191,8 @@ impl Pieces {
             let mut traffic = Traffic::default();
             blobs.iter().for_each(|blob| blob.add_to(&mut traffic));
             let ranked = blobs.iter().filter_map(|blob| Some((blob.urgency(now, &traffic)?, blob)));
-            let Some((_, first)) = ranked.min_by_key(|(rank, _)| *rank) else { return };
-            if first.send_next() {
+            let Some((_, most_urgent)) = ranked.min_by_key(|(rank, _)| *rank) else { return };
+            if most_urgent.send_next() {
                 uploads.began();
                 uploads.set_stuck(blobs.iter().map(|blob| blob.stuck_uploads()).sum());
             }

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Mutex;
 
 use super::Pieces;
-use super::link::{Ends, Link, whole};
+use super::link::{Ends, Link, unshared_ends};
 use super::session::Neighbour;
 use super::shared::{Abilities, SharedBlob};
 use crate::pieces::handshake::{self, WITHOUT_LINK_BYTES_MIN};
@@ -48,12 +48,12 @@ const WITHOUT_LINK_FOR: Duration = Duration::from_secs(60);
 const LINKS_MAX: usize = 1_024;
 
 /// The links that this node has opened. Each is locked while it connects.
-pub(super) struct Links(Lru<NodeId, Arc<Mutex<Option<Reached>>>>);
+pub(super) struct Links(Lru<NodeId, Arc<Mutex<Option<LinkState>>>>);
 
-enum Reached {
-    Link(Arc<Link>),
+enum LinkState {
+    Opened(Arc<Link>),
     /// The member did not support links at this time.
-    Older(Duration),
+    Unsupported(Duration),
 }
 
 impl Links {
@@ -89,21 +89,21 @@ impl Pieces {
 
     /// The link to a member, opened if necessary; `None` if the member's release has no links.
     async fn link_to(self: &Arc<Self>, node: &NodeId) -> io::Result<Option<Arc<Link>>> {
-        let reached = self.links.0.get_or_insert_with(node, 0, Arc::default);
-        let mut reached = reached.lock().await;
+        let state = self.links.0.get_or_insert_with(node, 0, Arc::default);
+        let mut state = state.lock().await;
         let now = self.peers.runtime.clock.monotonic();
-        match &*reached {
-            Some(Reached::Link(link)) if !link.is_closed() => return Ok(Some(link.clone())),
-            Some(Reached::Older(at)) if now < *at + WITHOUT_LINK_FOR => return Ok(None),
+        match &*state {
+            Some(LinkState::Opened(link)) if !link.is_closed() => return Ok(Some(link.clone())),
+            Some(LinkState::Unsupported(at)) if now < *at + WITHOUT_LINK_FOR => return Ok(None),
             _ => {}
         }
         let (stream, answer) = self.introduce(node, LINK).await?;
         if answer != LINK_ACCEPTED {
-            *reached = Some(Reached::Older(now));
+            *state = Some(LinkState::Unsupported(now));
             return Ok(None);
         }
         let link = self.run_link(*node, stream, IDLE_MAX);
-        *reached = Some(Reached::Link(link.clone()));
+        *state = Some(LinkState::Opened(link.clone()));
         Ok(Some(link))
     }
 
@@ -117,7 +117,7 @@ impl Pieces {
             return Ok(None);
         }
         let abilities = if handshake::has_asks(&answer) { Abilities::Asks } else { Abilities::Basic };
-        Ok(Some(Neighbour { ends: whole(stream), abilities }))
+        Ok(Some(Neighbour { ends: unshared_ends(stream), abilities }))
     }
 
     /// Connects to a member and sends the first line. Returns its answer.
@@ -132,12 +132,12 @@ impl Pieces {
     fn run_link(self: &Arc<Self>, node: NodeId, stream: PeerStream, idle: Duration) -> Arc<Link> {
         let (link, queue) = Link::new();
         let pieces = self.clone();
-        let run = link.clone();
+        let running = link.clone();
         self.peers.spawn("link for pieces", async move {
             let on_open = |line, ends| {
                 pieces.peers.runtime.spawn("exchange of pieces", pieces.clone().accept_channel(node, line, ends));
             };
-            if let Err(error) = run.run(stream, queue, &*pieces.peers.runtime.clock, idle, on_open).await {
+            if let Err(error) = running.run(stream, queue, &*pieces.peers.runtime.clock, idle, on_open).await {
                 tracing::debug!(?node, %error, "the connection for piece exchanges with a member failed; the next exchange reconnects");
             }
         });
@@ -151,12 +151,12 @@ impl Pieces {
         mut incoming: IncomingStream,
     ) -> Option<(IncomingStream, [u8; INTRODUCTION.len()])> {
         incoming.stream = self.limited(incoming.stream);
-        let mut first = [0; INTRODUCTION.len()];
+        let mut prefix = [0; INTRODUCTION.len()];
         let read =
-            timeout(&*self.peers.runtime.clock, INTRODUCED_WITHIN, incoming.stream.read_exact(&mut first));
+            timeout(&*self.peers.runtime.clock, INTRODUCED_WITHIN, incoming.stream.read_exact(&mut prefix));
         read.await.ok()?.ok()?;
-        let is_exchange = first == *INTRODUCTION;
-        let unread = if is_exchange { Bytes::new() } else { Bytes::copy_from_slice(&first) };
+        let is_exchange = prefix == *INTRODUCTION;
+        let unread = if is_exchange { Bytes::new() } else { Bytes::copy_from_slice(&prefix) };
         let stopping = self.peers.stopping.clone();
         incoming.stream = Box::new(ExpiringStream {
             unread,
@@ -164,7 +164,7 @@ impl Pieces {
             has_expired: move || stopping.is_requested(),
         });
         if !is_exchange {
-            return Some((incoming, first));
+            return Some((incoming, prefix));
         }
         let pieces = self.clone();
         self.peers.runtime.spawn("exchange of pieces", async move {
@@ -189,7 +189,7 @@ impl Pieces {
         let abilities = if handshake::has_asks(&line) { Abilities::Asks } else { Abilities::Basic };
         stream.write_all(handshake::acceptance(&line, blob.size).as_bytes()).await?;
         stream.flush().await?;
-        blob.exchange_with(self, node, node, Neighbour { ends: whole(stream), abilities }).await;
+        blob.exchange_with(self, node, node, Neighbour { ends: unshared_ends(stream), abilities }).await;
         Ok(())
     }
 
@@ -199,8 +199,8 @@ impl Pieces {
         let is_relay = self.is_relay(&blob.digest);
         let accept = Control::Accept { size: blob.size, is_relay, knows_chains: true };
         if ends.output.write(&mut accept.encode()).await.is_ok() {
-            let abilities =
-                Abilities::Link { is_relay: true, knows_chains: line.split(' ').nth(2) == Some(CHAIN) };
+            let knows_chains = line.split(' ').nth(2) == Some(CHAIN);
+            let abilities = Abilities::Link { is_relay: true, knows_chains };
             blob.exchange_with(&self, node, node, Neighbour { ends, abilities }).await;
         }
     }
@@ -228,10 +228,8 @@ async fn open_channel(
     let Ok((kind, rest)) = input.next().await else { return refused() };
     match Control::decode(kind, &rest) {
         Ok(Some(Control::Accept { size, is_relay, knows_chains })) if size == blob.size => {
-            Ok(Some(Neighbour {
-                ends: Ends { input, output },
-                abilities: Abilities::Link { is_relay, knows_chains },
-            }))
+            let abilities = Abilities::Link { is_relay, knows_chains };
+            Ok(Some(Neighbour { ends: Ends { input, output }, abilities }))
         }
         _ => Ok(None),
     }

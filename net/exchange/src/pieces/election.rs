@@ -85,15 +85,16 @@ impl FetcherElection {
 
     async fn ask_arbiter(&self, digest: &Digest, failed: Option<NodeId>) -> Option<NodeId> {
         let peers = &self.peers;
-        let own = peers.discovery.id();
+        let own_id = peers.discovery.id();
         let mut near = peers.connected();
         near.retain(|member| peers.is_near(member) && peers.silence(&member.node) < SILENT_AFTER);
-        let nodes = near.iter().map(|member| member.node).chain([own]);
-        let report = failed.map(|node| format!("&failed={node}")).unwrap_or_default();
-        let path = format!("/peer/v1/fetcher?digest={digest}{report}");
+        let nodes = near.iter().map(|member| member.node).chain([own_id]);
+        let failed_parameter = failed.map(|node| format!("&failed={node}")).unwrap_or_default();
+        let path = format!("/peer/v1/fetcher?digest={digest}{failed_parameter}");
         for arbiter in peers.discovery.closest_of(digest.as_str().as_bytes(), nodes, ATTEMPTS_MAX) {
-            if arbiter == own {
-                return Some(self.winners.lock().elect(digest, own, failed, peers.runtime.clock.monotonic()));
+            if arbiter == own_id {
+                let clock = &peers.runtime.clock;
+                return Some(self.winners.lock().elect(digest, own_id, failed, clock.monotonic()));
             }
             let asking = peers.client.ask(&arbiter, request(Method::POST, &path, Bytes::new()), ANSWER_MAX);
             match peers.unless_silent(&arbiter, Asked::Content, SILENT_AFTER, Box::pin(asking)).await {

@@ -1,4 +1,7 @@
-//! The file with the pieces of a blob that were received so far.
+//! The file with the pieces of a blob that were received so far, each at its offset in the blob.
+//!
+//! Each piece is verified before it is written, so the store can take over the complete file without hashing it again.
+//! That is safe only if no other program has changed the file, so each write first checks the file's metadata.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -18,21 +21,20 @@ pub(super) struct PieceFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     piece_bytes: u64,
-    /// Whether a later download or the store needs the file. Otherwise it is deleted on drop.
-    is_needed: AtomicBool,
-    writes: Mutex<Writes>,
+    deletes_on_drop: AtomicBool,
+    state: Mutex<WriteState>,
 }
 
-struct Writes {
-    /// The metadata after the last write; `None` once something else has changed the file.
-    identity: Option<Stat>,
+struct WriteState {
+    /// The metadata after the last write; `None` once another program has changed the file, or a write has failed.
+    expected_stat: Option<Stat>,
     /// Whether the file is complete, and is not written any more.
     is_sealed: bool,
 }
 
 impl PieceFile {
-    /// Opens the file in `directory` for a blob of `size` bytes, and returns its length. It may have pieces of an interrupted
-    /// download.
+    /// Opens or creates the file in `directory` for a blob of `size` bytes. Also returns the file's current length, which
+    /// is above zero if an interrupted download has left pieces.
     pub(super) async fn open(
         runtime: &Runtime,
         directory: PathBuf,
@@ -41,29 +43,29 @@ impl PieceFile {
     ) -> io::Result<(Self, u64)> {
         let disk = runtime.disk.clone();
         let path = directory.join(digest.hex());
-        let opened = path.clone();
+        let job_path = path.clone();
         let open = move || {
             disk.create_dir_all(&directory)?;
-            let file = match disk.open(&opened, OpenMode::ReadWrite) {
+            let file = match disk.open(&job_path, OpenMode::ReadWrite) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    disk.open(&opened, OpenMode::CreateNewPrivate)?
+                    disk.open(&job_path, OpenMode::CreateNewPrivate)?
                 }
                 file => file?,
             };
-            let identity = file.stat()?;
-            Ok::<_, io::Error>((file, identity))
+            let stat = file.stat()?;
+            Ok::<_, io::Error>((file, stat))
         };
-        let (file, identity) =
+        let (file, stat) =
             runtime.blocking("open a file for pieces", open).await.map_err(io::Error::other)??;
-        let is_needed = AtomicBool::new(true);
+        let deletes_on_drop = AtomicBool::new(false);
         let piece_bytes = piece_bytes(size);
-        let writes = Mutex::new(Writes { identity: Some(identity), is_sealed: false });
-        Ok((Self { runtime: runtime.clone(), path, file, piece_bytes, is_needed, writes }, identity.size))
+        let state = Mutex::new(WriteState { expected_stat: Some(stat), is_sealed: false });
+        Ok((Self { runtime: runtime.clone(), path, file, piece_bytes, deletes_on_drop, state }, stat.size))
     }
 
     /// Marks the file for deletion on drop, because no later download needs it.
     pub(super) fn discard(&self) {
-        self.is_needed.store(false, Ordering::Relaxed);
+        self.deletes_on_drop.store(true, Ordering::Relaxed);
     }
 
     /// The path of the file, unless the store has moved it.
@@ -72,39 +74,40 @@ impl PieceFile {
     }
 
     /// Notes that the store has moved the file, so that nothing is deleted on drop. The open file stays readable.
-    pub(super) fn moved(&self) {
-        self.is_needed.store(true, Ordering::Relaxed);
+    pub(super) fn mark_moved(&self) {
+        self.deletes_on_drop.store(false, Ordering::Relaxed);
     }
 
-    /// The runtime of the machine.
     pub(super) fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 
-    /// Writes a verified piece. Blocks.
+    /// Writes a verified piece, unless the file is sealed. Blocks the thread.
     pub(super) fn write(&self, piece: usize, bytes: &[u8]) -> io::Result<()> {
-        let mut writes = self.writes.lock();
-        if writes.is_sealed {
+        let mut state = self.state.lock();
+        if state.is_sealed {
             return Ok(());
         }
         let _allocation = self.runtime.budget.try_allocate(Priority::Push, bytes.len() as u64)?;
-        let is_unchanged = writes.identity.take() == Some(self.file.stat()?);
+        // `take` leaves `None` behind if one of the next steps fails.
+        let expected_stat = state.expected_stat.take();
+        let is_unchanged = expected_stat == Some(self.file.stat()?);
         write_all_at(&*self.file, bytes, piece as u64 * self.piece_bytes)?;
-        let identity = self.file.stat()?;
-        writes.identity = is_unchanged.then_some(identity);
+        let new_stat = self.file.stat()?;
+        state.expected_stat = is_unchanged.then_some(new_stat);
         Ok(())
     }
 
-    /// Ends the writes to a complete file. Returns its metadata, unless something else has changed the file. Only the
+    /// Ends the writes to a complete file. Returns its metadata, unless another program has changed the file. Only the
     /// first call gets the metadata: the downloads for several repositories share the file, and only one of them can
     /// move it.
     pub(super) fn seal(&self) -> Option<Stat> {
-        let mut writes = self.writes.lock();
-        writes.is_sealed = true;
-        writes.identity.take()
+        let mut state = self.state.lock();
+        state.is_sealed = true;
+        state.expected_stat.take()
     }
 
-    /// Reads ranges that were written before, also after this is dropped.
+    /// A reader for the pieces that were written. It stays valid after the `PieceFile` is dropped.
     pub(super) fn reader(&self) -> Arc<dyn BlobRead> {
         Arc::new(UploadReader { runtime: self.runtime.clone(), file: self.file.clone() })
     }
@@ -117,7 +120,7 @@ impl PieceFile {
 
 impl Drop for PieceFile {
     fn drop(&mut self) {
-        if self.is_needed.load(Ordering::Relaxed) {
+        if !self.deletes_on_drop.load(Ordering::Relaxed) {
             return;
         }
         let disk = self.runtime.disk.clone();

@@ -73,13 +73,13 @@ impl Pieces {
                 |node| async move { !self.is_avoided(&node) && matches!(ask(node).await, Ok(Some(_))) };
             return Some((Box::pin(self.election.fetcher(digest, accepts)).await?, size));
         }
-        let own = self.peers.discovery.id();
+        let own_id = self.peers.discovery.id();
         let near = self.peers.connected().into_iter().filter(|member| self.peers.is_near(member));
-        let near = near.map(|member| member.node).chain([own]);
+        let near = near.map(|member| member.node).chain([own_id]);
         // All members skip the same silent members, and so agree on the next candidate.
         let closest = self.peers.discovery.closest_of(digest.as_str().as_bytes(), near, FETCHERS_MAX);
-        let closest: Vec<NodeId> = closest.into_iter().take_while(|node| *node != own).collect();
-        for (place, node) in closest.iter().enumerate() {
+        let closer: Vec<NodeId> = closest.into_iter().take_while(|node| *node != own_id).collect();
+        for (index, node) in closer.iter().enumerate() {
             if self.is_avoided(node) {
                 continue;
             }
@@ -88,18 +88,18 @@ impl Pieces {
                 Ok(answer) => answer,
                 Err(_) => {
                     // Probe all remaining candidates now, because machines often vanish together.
-                    closest[place..].iter().for_each(|node| self.peers.probe(node));
+                    closer[index..].iter().for_each(|node| self.peers.probe(node));
                     asking.await
                 }
             };
             match answer {
-                Ok(answer) => return answer.and_then(|_| Some((self.peers.discovery.member(node)?, size))),
+                Ok(Some(_)) => return Some((self.peers.discovery.member(node)?, size)),
                 Err(_) if self.peers.silence(node) >= SILENT_AFTER => {}
                 Err(PeerError::Timeout(_)) => {
                     self.note_overdue(*node, Duration::ZERO);
                     return None;
                 }
-                Err(_) => return None,
+                Ok(None) | Err(_) => return None,
             }
         }
         None
@@ -114,14 +114,10 @@ impl Pieces {
     /// Whether a blob that this node has or receives may be given to the readers of a repository. Where private blobs are
     /// shared, a manifest that names one is not enough.
     fn belongs_to(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        let registry = &self.peers.registry;
         !self.peers.sharing.shares_private()
-            || self.peers.registry.arriving_blob(repository, digest).is_some()
-            || self
-                .peers
-                .registry
-                .stored()
-                .view()
-                .is_ok_and(|view| matches!(view.blob(repository, digest), Ok(Some(_))))
+            || registry.arriving_blob(repository, digest).is_some()
+            || registry.stored().view().is_ok_and(|view| matches!(view.blob(repository, digest), Ok(Some(_))))
     }
 
     /// Fetches a blob for a member. Returns whether the member can rely on getting the blob from this node.
@@ -198,7 +194,7 @@ impl Pieces {
                     let arriving = blob.clone();
                     let shared = SharedBlob::arriving(self.seed(), digest.clone(), repository.clone(), blob);
                     shared.review(dockless_pieces::Exchange::bring_from_upstream);
-                    self.follow(&self.insert(shared), &arriving).await;
+                    self.offer_arriving(&self.insert(shared), &arriving).await;
                     return;
                 }
                 // Stop as soon as the fetch has ended, because the asking member is waiting. If the registry refused
@@ -214,7 +210,7 @@ impl Pieces {
     }
 
     /// Offers the pieces of a blob as they arrive, with the hash states that the store records to verify them.
-    async fn follow(&self, shared: &SharedBlob, arriving: &dockless_store::Blob) {
+    async fn offer_arriving(&self, shared: &SharedBlob, arriving: &dockless_store::Blob) {
         let last = shared.pieces() - 1;
         let mut end = 0;
         let mut offered = 0;
@@ -228,7 +224,7 @@ impl Pieces {
             let list =
                 self.peers.registry.replicas().arriving_chain_list(&shared.repository, &shared.digest).await;
             for state in list.iter().flat_map(|list| list.states()).take(piece + 1).skip(offered) {
-                shared.grew(offered, Some(*state));
+                shared.on_upstream_piece(offered, Some(*state));
                 offered += 1;
             }
             self.send_more();
@@ -236,7 +232,7 @@ impl Pieces {
         if offered < last {
             return shared.close();
         }
-        shared.grew(last, None);
+        shared.on_upstream_piece(last, None);
         self.send_more();
     }
 }

@@ -48,7 +48,9 @@ impl Pieces {
         }
         let repository = self.peers.repository_with(digest)?;
         let (blob, list) = self.peers.registry.blob_in_pieces(&repository, digest).await.ok()??;
-        (blob.size >= EXCHANGED_BYTES_MIN)
-            .then(|| self.insert(SharedBlob::stored(self.seed(), digest.clone(), repository, blob, list)))
+        if blob.size < EXCHANGED_BYTES_MIN {
+            return None;
+        }
+        Some(self.insert(SharedBlob::stored(self.seed(), digest.clone(), repository, blob, list)))
     }
 }

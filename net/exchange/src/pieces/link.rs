@@ -111,7 +111,7 @@ impl Link {
         })
     }
 
-    fn tell_closed(&self, channel: u32) {
+    fn send_close(&self, channel: u32) {
         // A full queue means that the other end does not read; the connection then ends by a timeout.
         let _ = self.outgoing.try_send(Outgoing { channel, bytes: Control::Close.encode(), written: None });
     }
@@ -126,7 +126,7 @@ impl Link {
         idle: Duration,
         on_open: impl Fn(String, Ends),
     ) -> io::Result<()> {
-        let _ending = Ending(&self);
+        let _guard = CloseOnDrop(&self);
         let (read, write) = tokio::io::split(stream);
         tokio::select! {
             end = self.receive(read, on_open) => end,
@@ -140,18 +140,18 @@ impl Link {
         mut read: ReadHalf<PeerStream>,
         on_open: impl Fn(String, Ends),
     ) -> io::Result<()> {
-        let mut current = 0;
+        let mut current_channel = 0;
         loop {
             let (kind, rest) = read_frame(&mut read).await?;
             match Control::decode(kind, &rest).map_err(io::Error::other)? {
-                Some(Control::Channel(number)) => current = number,
-                Some(Control::Open(line)) => match self.add(current) {
+                Some(Control::Channel(number)) => current_channel = number,
+                Some(Control::Open(line)) => match self.add(current_channel) {
                     Some(channel) => on_open(line, channel),
-                    None => self.tell_closed(current),
+                    None => self.send_close(current_channel),
                 },
-                Some(Control::Close) => _ = self.channels.lock().remove(&current),
+                Some(Control::Close) => _ = self.channels.lock().remove(&current_channel),
                 Some(Control::Accept { .. }) | None => {
-                    let channel = self.channels.lock().get(&current).cloned();
+                    let channel = self.channels.lock().get(&current_channel).cloned();
                     // Drop a message for an unknown channel: it may have been in flight when the channel was closed
                     // here.
                     if let Some(channel) = channel {
@@ -201,9 +201,9 @@ impl Link {
 }
 
 /// Ends all channels of a link, also if its task is cancelled.
-struct Ending<'a>(&'a Link);
+struct CloseOnDrop<'a>(&'a Link);
 
-impl Drop for Ending<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.close();
         self.0.channels.lock().clear();
@@ -213,13 +213,13 @@ impl Drop for Ending<'_> {
 impl Drop for Channel {
     fn drop(&mut self) {
         if self.link.channels.lock().remove(&self.number).is_some() {
-            self.link.tell_closed(self.number);
+            self.link.send_close(self.number);
         }
     }
 }
 
 /// The ends of an exchange that has a connection of its own.
-pub(super) fn whole(stream: PeerStream) -> Ends {
+pub(super) fn unshared_ends(stream: PeerStream) -> Ends {
     let (read, write) = tokio::io::split(stream);
     Ends { input: Input::Stream(read), output: Output::Stream(write) }
 }

@@ -27,12 +27,12 @@ const QUEUES_MAX: usize = 256;
 /// The queues of the repositories that are closest to this node.
 pub struct Queues {
     peers: Arc<Peers>,
-    own: Lru<RepositoryName, Arc<Mutex<Queue<NodeId>>>>,
+    by_repository: Lru<RepositoryName, Arc<Mutex<Queue<NodeId>>>>,
 }
 
 impl Queues {
     pub(super) fn new(peers: Arc<Peers>) -> Self {
-        Self { peers, own: Lru::new(QUEUES_MAX) }
+        Self { peers, by_repository: Lru::new(QUEUES_MAX) }
     }
 
     /// Answers the request of a member.
@@ -43,8 +43,8 @@ impl Queues {
     }
 
     fn issue(&self, node: NodeId, repository: &RepositoryName) -> Option<Ticket<NodeId>> {
-        let new = || Arc::new(Mutex::new(Queue::new(seed(&self.peers) as u32)));
-        let queue = self.own.get_or_insert_with(repository, 0, new);
+        let new_queue = || Arc::new(Mutex::new(Queue::new(seed(&self.peers) as u32)));
+        let queue = self.by_repository.get_or_insert_with(repository, 0, new_queue);
         queue.lock().issue(self.peers.runtime.clock.monotonic(), node)
     }
 
@@ -66,9 +66,9 @@ impl Queues {
 
     /// Takes a ticket for the last place in the queue that `keeper` has for a repository.
     pub(super) async fn take(&self, keeper: NodeId, repository: &RepositoryName) -> Option<Ticket<NodeId>> {
-        let own = self.peers.discovery.id();
-        if keeper == own {
-            return self.issue(own, repository);
+        let own_id = self.peers.discovery.id();
+        if keeper == own_id {
+            return self.issue(own_id, repository);
         }
         let request = post("/peer/v1/ticket", &TicketRequest { repository: repository.clone() });
         let asking = self.peers.client.ask(&keeper, request, ANSWER_MAX);
@@ -76,7 +76,7 @@ impl Queues {
             self.peers.unless_silent(&keeper, Asked::Content, SILENT_AFTER, asking).await.ok()??;
         let TicketAnswer { queue, number, predecessors, is_late } = serde_json::from_slice(&body).ok()?;
         let predecessors = predecessors.iter().take(PREDECESSORS).filter_map(|node| node.parse().ok());
-        let predecessors = predecessors.filter(|node| *node != own).collect();
+        let predecessors = predecessors.filter(|node| *node != own_id).collect();
         Some(Ticket { queue, number, predecessors, is_late })
     }
 }

@@ -42,17 +42,17 @@ struct Connection {
     pieces: Arc<Pieces>,
     blob: Arc<SharedBlob>,
     joined: Joined,
-    current: Mutex<Current>,
+    current: Mutex<CurrentPiece>,
     /// When the sending of each unconfirmed piece began.
     sent_at: Mutex<BTreeMap<usize, Duration>>,
 }
 
 /// The piece that is being written.
 #[derive(Default)]
-struct Current {
+struct CurrentPiece {
     piece: Option<usize>,
     /// Whether the other end does not want it.
-    cancelled: bool,
+    is_cancelled: bool,
 }
 
 /// Why a connection ended.
@@ -60,7 +60,7 @@ enum End {
     /// It was closed or lost.
     Closed(io::Error),
     /// The other member sent a wrong piece, or too many that were cancelled.
-    Lied,
+    Misbehaved,
 }
 
 impl From<io::Error> for End {
@@ -76,10 +76,10 @@ impl SharedBlob {
         pieces: &Arc<Pieces>,
         node: NodeId,
         initiator: NodeId,
-        Neighbour { ends: Ends { input: read, output: write }, abilities }: Neighbour,
+        Neighbour { ends: Ends { input, output }, abilities }: Neighbour,
     ) {
-        let Some((joined, received, replaced)) = self.join(node, initiator, abilities) else { return };
-        (0..replaced).for_each(|_| pieces.uploads.lock().ended());
+        let Some((joined, commands, freed_slots)) = self.join(node, initiator, abilities) else { return };
+        (0..freed_slots).for_each(|_| pieces.uploads.lock().ended());
         let connection = Connection {
             pieces: pieces.clone(),
             blob: self.clone(),
@@ -88,17 +88,17 @@ impl SharedBlob {
             sent_at: Mutex::default(),
         };
         let end = tokio::select! {
-            end = connection.receive(read) => end,
-            end = connection.transmit(write, received) => end.map_err(End::Closed),
+            end = connection.receive(input) => end,
+            end = connection.transmit(output, commands) => end.map_err(End::Closed),
         };
-        let lied = matches!(end, Err(End::Lied));
+        let is_banned = matches!(end, Err(End::Misbehaved));
         if let Err(End::Closed(error)) = &end {
             tracing::debug!(digest = %self.digest, ?node, %error, "the piece exchange with a member ended; continuing without it");
         }
-        if lied {
+        if is_banned {
             tracing::warn!(digest = %self.digest, ?node, "a member sent corrupt pieces or ignored cancellations; it is excluded from this exchange");
         }
-        for _ in 0..self.leave(&connection.joined, lied) {
+        for _ in 0..self.leave(&connection.joined, is_banned) {
             pieces.uploads.lock().ended();
         }
         pieces.send_more();
@@ -107,14 +107,14 @@ impl SharedBlob {
 
 impl Connection {
     /// Handles the messages of the other member.
-    async fn receive(&self, mut read: Input) -> Result<(), End> {
+    async fn receive(&self, mut input: Input) -> Result<(), End> {
         let pieces = self.blob.pieces();
         let mut arriving: Option<(usize, BytesMut)> = None;
-        let mut wanted = 0;
-        let mut unwanted = 0;
+        let mut wanted_bytes = 0;
+        let mut unwanted_bytes = 0;
         let mut begun_at = Duration::ZERO;
         loop {
-            let message = read_message(&mut read, pieces);
+            let message = read_message(&mut input, pieces);
             let limit = match &arriving {
                 Some(_) => STALL_MAX,
                 None if self.blob.awaits(self.joined.node) => CONFIRMED_WITHIN,
@@ -126,14 +126,15 @@ impl Connection {
             self.pieces.peers.heard(&self.joined.node);
             match message {
                 Message::Status(status) => {
-                    let finished = status.lacks.is_empty() && status.inbound == 0 && self.blob.is_complete();
+                    let both_complete =
+                        status.lacks.is_empty() && status.inbound == 0 && self.blob.is_complete();
                     self.blob.on_status(&self.joined, status)?;
-                    if finished {
+                    if both_complete {
                         return Ok(());
                     }
                     self.send_if_wanted();
                 }
-                Message::List { first, states } => self.blob.vote(&self.joined, first, states)?,
+                Message::List { first, states } => self.blob.on_list(&self.joined, first, states)?,
                 Message::Begin(piece) => {
                     if let Some((unfinished, _)) = arriving.take() {
                         self.blob.failed(&self.joined, unfinished);
@@ -148,15 +149,15 @@ impl Connection {
                 Message::Block(block) => {
                     let Some((piece, bytes)) = &mut arriving else {
                         // Blocks of a cancelled piece may be on their way.
-                        unwanted += block.len();
-                        if unwanted > wanted + self.blob.length_of(0) * UNWANTED_PIECES_MAX {
-                            return Err(End::Lied);
+                        unwanted_bytes += block.len();
+                        if unwanted_bytes > wanted_bytes + self.blob.length_of(0) * UNWANTED_PIECES_MAX {
+                            return Err(End::Misbehaved);
                         }
                         continue;
                     };
                     let (piece, length) = (*piece, self.blob.length_of(*piece));
                     if bytes.len() + block.len() > length {
-                        return Err(End::Lied);
+                        return Err(End::Misbehaved);
                     }
                     bytes.extend_from_slice(&block);
                     self.blob.arrived_bytes().fetch_add(block.len() as u64, Ordering::Relaxed);
@@ -166,16 +167,12 @@ impl Connection {
                         arriving = None;
                         self.tell(Message::Done(piece));
                         let now = self.now();
-                        self.pieces.laggards.lock().received(
-                            now,
-                            self.joined.node,
-                            length as u64,
-                            now - begun_at,
-                        );
+                        let took = now - begun_at;
+                        self.pieces.laggards.lock().received(now, self.joined.node, length as u64, took);
                         if !self.blob.arrived(&self.joined, piece, bytes).await? {
-                            return Err(End::Lied);
+                            return Err(End::Misbehaved);
                         }
-                        wanted += length;
+                        wanted_bytes += length;
                         self.pieces.relayed.insert(self.blob.digest.clone(), now);
                         self.pieces.peers.received_from(&self.joined.node, length as u64);
                         self.blob.count_received(self.joined.node, length);
@@ -196,7 +193,7 @@ impl Connection {
                     self.sent_at.lock().remove(&piece);
                     let mut current = self.current.lock();
                     if current.piece == Some(piece) {
-                        current.cancelled = true;
+                        current.is_cancelled = true;
                     } else {
                         // All of it was written already.
                         drop(current);
@@ -254,39 +251,40 @@ impl Connection {
     }
 
     /// Sends messages and pieces.
-    async fn transmit(&self, mut write: Output, mut commands: mpsc::Receiver<Command>) -> io::Result<()> {
+    async fn transmit(&self, mut output: Output, mut commands: mpsc::Receiver<Command>) -> io::Result<()> {
         let withholds = self.pieces.peers.withholds(&self.joined.node, &self.blob.digest);
-        let mut waiting = Waiting { withholds, ..Waiting::default() };
+        let mut outbox = Outbox { withholds, ..Outbox::default() };
         loop {
-            if waiting.pieces.is_empty() {
+            if outbox.pieces.is_empty() {
                 let command = commands.recv().await.ok_or(ErrorKind::BrokenPipe)?;
-                waiting.take(command)?;
+                outbox.enqueue(command)?;
             }
-            self.collect(&mut commands, &mut waiting)?;
-            if let Some(piece) = waiting.pieces.pop_front() {
-                *self.current.lock() = Current { piece: Some(piece), cancelled: false };
-                self.send(piece, &mut write, &mut commands, &mut waiting).await?;
+            self.drain_commands(&mut commands, &mut outbox)?;
+            if let Some(piece) = outbox.pieces.pop_front() {
+                *self.current.lock() = CurrentPiece { piece: Some(piece), is_cancelled: false };
+                self.send(piece, &mut output, &mut commands, &mut outbox).await?;
                 if self.blob.written(&self.joined) {
                     self.pieces.uploads.lock().ended();
                 }
-                if std::mem::take(&mut *self.current.lock()).cancelled {
+                let ended = std::mem::take(&mut *self.current.lock());
+                if ended.is_cancelled {
                     self.blob.confirmed(&self.joined, piece);
                 }
                 self.pieces.send_more();
             }
-            write.write(&mut waiting.bytes).await?;
+            output.write(&mut outbox.bytes).await?;
         }
     }
 
-    /// Moves all queued commands into `waiting`, without blocking.
-    fn collect(&self, commands: &mut mpsc::Receiver<Command>, waiting: &mut Waiting) -> io::Result<()> {
+    /// Moves all queued commands into `outbox`, without blocking.
+    fn drain_commands(&self, commands: &mut mpsc::Receiver<Command>, outbox: &mut Outbox) -> io::Result<()> {
         while let Ok(command) = commands.try_recv() {
-            waiting.take(command)?;
+            outbox.enqueue(command)?;
         }
         // The status comes last: it is newer than the other messages, and the other member ignores that a piece is
         // missing until it was confirmed or cancelled.
-        if std::mem::take(&mut waiting.has_news) {
-            self.blob.news(&self.joined).iter().for_each(|message| waiting.add(message));
+        if std::mem::take(&mut outbox.has_news) {
+            self.blob.news(&self.joined).iter().for_each(|message| outbox.add(message));
         }
         Ok(())
     }
@@ -295,36 +293,36 @@ impl Connection {
     async fn send(
         &self,
         piece: usize,
-        write: &mut Output,
+        output: &mut Output,
         commands: &mut mpsc::Receiver<Command>,
-        waiting: &mut Waiting,
+        outbox: &mut Outbox,
     ) -> io::Result<()> {
-        waiting.add(&Message::Begin(piece));
+        outbox.add(&Message::Begin(piece));
         self.sent_at.lock().insert(piece, self.now());
         let mut offset = 0;
         let length = self.blob.length_of(piece);
         let start = piece as u64 * piece_bytes(self.blob.size);
-        let mut read = Bytes::new();
+        let mut unsent = Bytes::new();
         while offset < length {
             self.pieces.precedence.give_way(&*self.pieces.peers.runtime.clock).await;
-            if self.current.lock().cancelled {
-                waiting.add(&Message::Stop);
+            if self.current.lock().is_cancelled {
+                outbox.add(&Message::Stop);
                 return Ok(());
             }
-            if waiting.bytes.len() > SENT_BYTES / 2 {
-                write.write(&mut waiting.bytes).await?;
+            if outbox.bytes.len() > SENT_BYTES / 2 {
+                output.write(&mut outbox.bytes).await?;
             }
-            if read.is_empty() {
-                read = self.blob.read(start + offset as u64, length - offset).await?;
+            if unsent.is_empty() {
+                unsent = self.blob.read(start + offset as u64, length - offset).await?;
             }
-            let block = read.split_to(read.len().min(SENT_BYTES - waiting.bytes.len()));
-            waiting.bytes.extend_from_slice(&Message::block_header(block.len()));
-            waiting.bytes.extend_from_slice(&block);
+            let block = unsent.split_to(unsent.len().min(SENT_BYTES - outbox.bytes.len()));
+            outbox.bytes.extend_from_slice(&Message::block_header(block.len()));
+            outbox.bytes.extend_from_slice(&block);
             // A member that does not read must not keep a slot for uploads.
-            self.within(STALL_MAX, write.write(&mut waiting.bytes)).await?;
+            self.within(STALL_MAX, output.write(&mut outbox.bytes)).await?;
             offset += block.len();
             self.blob.count_sent(self.joined.node, block.len());
-            self.collect(commands, waiting)?;
+            self.drain_commands(commands, outbox)?;
         }
         Ok(())
     }
@@ -332,7 +330,7 @@ impl Connection {
 
 /// What a connection has to send next.
 #[derive(Default)]
-struct Waiting {
+struct Outbox {
     /// Encoded messages. They are written together, because each write costs a packet and a wake-up at the other end.
     bytes: Vec<u8>,
     pieces: VecDeque<usize>,
@@ -342,8 +340,8 @@ struct Waiting {
     withholds: bool,
 }
 
-impl Waiting {
-    fn take(&mut self, command: Command) -> io::Result<()> {
+impl Outbox {
+    fn enqueue(&mut self, command: Command) -> io::Result<()> {
         match command {
             Command::Tell(Message::List { .. }) if self.withholds => {}
             Command::Send(_) if self.withholds => return Err(ErrorKind::PermissionDenied.into()),
@@ -360,7 +358,7 @@ impl Waiting {
     }
 }
 
-async fn read_message(read: &mut Input, pieces: usize) -> io::Result<Message> {
-    let (kind, rest) = read.next().await?;
+async fn read_message(input: &mut Input, pieces: usize) -> io::Result<Message> {
+    let (kind, rest) = input.next().await?;
     Message::decode(kind, rest, pieces).map_err(io::Error::other)
 }

@@ -102,9 +102,9 @@ struct Session {
     initiator: NodeId,
     abilities: Abilities,
     /// This node's role in the chain, as last sent to the other node.
-    told_role: Role,
+    sent_role: Role,
     /// How many states of the chain list were sent to the node.
-    told_states: usize,
+    sent_states: usize,
     /// Whether the node has sent a status.
     has_status: bool,
     /// Whether a `Command::News` is already queued for the connection.
@@ -113,8 +113,8 @@ struct Session {
 
 impl Session {
     /// Sends the states of the list that the node has not got yet. Returns `false` if the connection has ended.
-    fn tell_list(&mut self, list: &ChainList) -> bool {
-        let first = std::mem::replace(&mut self.told_states, list.states().len());
+    fn send_list(&mut self, list: &ChainList) -> bool {
+        let first = std::mem::replace(&mut self.sent_states, list.states().len());
         let states = list.states()[first..].to_vec();
         states.is_empty() || self.commands.try_send(Command::Tell(Message::List { first, states })).is_ok()
     }
@@ -174,9 +174,9 @@ impl SharedBlob {
         let end = |piece: usize| piece as u64 * piece_bytes(size) + piece_length(size, piece);
         let mut state = blob.state();
         state.exchange.set_awaited(false);
-        (0..pieces_of(size))
-            .take_while(|piece| end(*piece) <= length)
-            .for_each(|piece| _ = state.unchecked.insert(piece));
+        for piece in (0..pieces_of(size)).take_while(|piece| end(*piece) <= length) {
+            state.unchecked.insert(piece);
+        }
         drop(state);
         blob
     }
@@ -241,11 +241,8 @@ impl SharedBlob {
     /// The number of upload slots that pieces for lagging neighbours occupy.
     pub(super) fn stuck_uploads(&self) -> usize {
         let state = self.state();
-        let sessions = state
-            .sessions
-            .iter()
-            .filter(|(node, session)| session.unwritten > 0 && state.exchange.lags(**node));
-        sessions.map(|(_, session)| session.unwritten).sum()
+        let writing = state.sessions.iter().filter(|(_, session)| session.unwritten > 0);
+        writing.filter(|(node, _)| state.exchange.lags(**node)).map(|(_, session)| session.unwritten).sum()
     }
 
     /// See [`Exchange::has_piece_for`].
@@ -298,13 +295,14 @@ impl SharedBlob {
     /// Ends an unfinished exchange when its last download ends. A finished exchange continues until the other members
     /// have all pieces.
     pub(super) fn end_download(&self) {
-        if self.downloads.fetch_sub(1, Ordering::Relaxed) == 1 && self.is_received() && !self.is_complete() {
+        let was_last = self.downloads.fetch_sub(1, Ordering::Relaxed) == 1;
+        if was_last && self.is_from_members() && !self.is_complete() {
             self.close();
         }
     }
 
     /// Whether the pieces come from other members.
-    fn is_received(&self) -> bool {
+    fn is_from_members(&self) -> bool {
         matches!(self.content, PieceStorage::Partial(_))
     }
 
@@ -374,16 +372,16 @@ impl SharedBlob {
     ) -> Option<(Joined, mpsc::Receiver<Command>, usize)> {
         let (commands, received) = mpsc::channel(COMMANDS_MAX);
         let mut state = self.state();
-        let taken = state.sessions.get(&node).is_some_and(|other| other.initiator <= initiator);
-        if taken || state.banned.contains(&node) {
+        let has_better = state.sessions.get(&node).is_some_and(|session| session.initiator <= initiator);
+        if has_better || state.banned.contains(&node) {
             return None;
         }
         // These sends cannot fail: the queue is new, and its receiver is still here.
         let list = Message::List { first: 0, states: state.list.states().to_vec() };
         let _ = commands.try_send(Command::Tell(list));
-        let told_role = state.exchange.role();
-        if abilities.knows_chains() && told_role != Role::Unplaced {
-            let _ = commands.try_send(Command::Tell(Message::Role(told_role)));
+        let sent_role = state.exchange.role();
+        if abilities.knows_chains() && sent_role != Role::Unplaced {
+            let _ = commands.try_send(Command::Tell(Message::Role(sent_role)));
         }
         let _ = commands.try_send(Command::Tell(Message::Status(state.status())));
         state.exchange.leave(node);
@@ -396,8 +394,8 @@ impl SharedBlob {
             unconfirmed: 0,
             initiator,
             abilities,
-            told_role,
-            told_states: state.list.states().len(),
+            sent_role,
+            sent_states: state.list.states().len(),
             has_status: false,
             has_news: false,
         };
@@ -450,9 +448,8 @@ impl SharedBlob {
         let mut state = self.state_for(joined)?;
         let node = joined.node;
         // A receiver of an earlier release takes bandwidth from every link of a chain, which is then slower than requests.
-        if !status.lacks.is_empty()
-            && state.sessions.get(&node).is_some_and(|one| !one.abilities.knows_chains())
-        {
+        let is_older = state.sessions.get(&node).is_some_and(|session| !session.abilities.knows_chains());
+        if is_older && !status.lacks.is_empty() {
             state.exchange.on_role(node, Role::NoChain);
         }
         let is_valid = state.exchange.on_status(node, status);
@@ -474,21 +471,24 @@ impl SharedBlob {
         let role = state.exchange.role();
         let Some(session) = state.session(joined) else { return Vec::new() };
         let knows_chains = session.abilities.knows_chains();
-        let has_moved = knows_chains && std::mem::replace(&mut session.told_role, role) != role;
+        let mut messages = Vec::new();
+        if knows_chains && session.sent_role != role {
+            session.sent_role = role;
+            messages.push(Message::Role(role));
+        }
         session.has_news = false;
         let knows_asks = session.abilities != Abilities::Basic;
         let Due { status, asks, skip, .. } = state.exchange.take_due(joined.node);
-        let status = status.then(|| Message::Status(state.status()));
-        let asks = (asks && knows_asks).then(|| Message::Asks(state.exchange.asks(joined.node)));
-        [
-            has_moved.then_some(Message::Role(role)),
-            if knows_chains { skip.map(Message::Skip) } else { None },
-            status,
-            asks,
-        ]
-        .into_iter()
-        .flatten()
-        .collect()
+        if knows_chains && let Some(place) = skip {
+            messages.push(Message::Skip(place));
+        }
+        if status {
+            messages.push(Message::Status(state.status()));
+        }
+        if asks && knows_asks {
+            messages.push(Message::Asks(state.exchange.asks(joined.node)));
+        }
+        messages
     }
 
     /// Records the role of another node in the chain.
@@ -533,7 +533,7 @@ impl SharedBlob {
 
     /// Records a part of the chain list of another node. The list that agrees with most others is used, so that a
     /// single malicious node cannot make this one reject correct pieces.
-    pub(super) fn vote(&self, joined: &Joined, first: usize, states: Vec<[u8; 32]>) -> io::Result<()> {
+    pub(super) fn on_list(&self, joined: &Joined, first: usize, states: Vec<[u8; 32]>) -> io::Result<()> {
         let mut state = self.state_for(joined)?;
         let node = joined.node;
         if !state.receives {
@@ -545,22 +545,23 @@ impl SharedBlob {
         }
         list.truncate(first);
         list.extend(states);
-        let agree = |one: &[[u8; 32]]| {
-            let same = |other: &&Vec<[u8; 32]>| one.iter().zip(other.iter()).all(|(one, other)| one == other);
-            state.lists.values().filter(same).count()
+        // Two lists agree if one is the beginning of the other.
+        let votes = |candidate: &[[u8; 32]]| {
+            let lists = state.lists.values();
+            lists.filter(|list| list.starts_with(candidate) || candidate.starts_with(list)).count()
         };
-        let best = state.lists.values().max_by_key(|list| (agree(list), list.len())).cloned();
+        let best = state.lists.values().max_by_key(|list| (votes(list), list.len())).cloned();
         let current = state.list.states();
         if let Some(best) = best
-            && (agree(&best), best.len()) > (agree(current), current.len())
+            && (votes(&best), best.len()) > (votes(current), current.len())
         {
-            let first = if best.starts_with(current) { current.len() } else { 0 };
-            state.was_list_replaced |= first < current.len();
+            let unchanged = if best.starts_with(current) { current.len() } else { 0 };
+            state.was_list_replaced |= unchanged < current.len();
             state.list = Arc::new(ChainList::partial(self.size, best));
             // Broadcast only a first or replaced list; an extension goes with the next piece. Otherwise every node
             // would tell every other node of each new state.
-            if first == 0 {
-                state.sessions.values_mut().for_each(|session| session.told_states = 0);
+            if unchanged == 0 {
+                state.sessions.values_mut().for_each(|session| session.sent_states = 0);
                 state.broadcast_list();
             }
             drop(state);
@@ -571,7 +572,7 @@ impl SharedBlob {
 
     /// Records the next piece from the upstream registry. `hash` is the hash state after the piece; `None` for the last
     /// piece.
-    pub(super) fn grew(&self, piece: usize, hash: Option<[u8; 32]>) {
+    pub(super) fn on_upstream_piece(&self, piece: usize, hash: Option<[u8; 32]>) {
         let mut state = self.state();
         if let Some(hash) = hash {
             let states = [state.list.states(), &[hash]].concat();
@@ -596,10 +597,11 @@ impl SharedBlob {
         let State { exchange, sessions, list, .. } = &mut *self.state();
         while let Some((node, piece)) = exchange.choose() {
             if let Some(session) = sessions.get_mut(&node)
-                && session.tell_list(list)
+                && session.send_list(list)
                 && session.commands.try_send(Command::Send(piece)).is_ok()
             {
-                (session.unwritten, session.unconfirmed) = (session.unwritten + 1, session.unconfirmed + 1);
+                session.unwritten += 1;
+                session.unconfirmed += 1;
                 return true;
             }
             exchange.leave(node);
@@ -642,11 +644,11 @@ impl SharedBlob {
     /// Notes that a node begins to send a piece. Returns whether the piece is wanted.
     pub(super) fn begun(&self, joined: &Joined, piece: usize) -> io::Result<bool> {
         let mut state = self.state_for(joined)?;
-        let wanted = state.exchange.begun(joined.node, piece);
-        if wanted {
+        let is_wanted = state.exchange.begun(joined.node, piece);
+        if is_wanted {
             state.announce_news();
         }
-        Ok(wanted)
+        Ok(is_wanted)
     }
 
     /// Notes that a piece was not received, so that it is missing again.
@@ -681,7 +683,7 @@ impl SharedBlob {
         };
         let is_right = file.runtime().blocking("store a piece", store).await.map_err(io::Error::other)??;
         if is_right {
-            self.hold(piece, file);
+            self.on_stored(piece, file);
         } else {
             self.failed(joined, piece);
         }
@@ -705,7 +707,7 @@ impl SharedBlob {
     }
 
     /// Records that a verified piece is in the file, and wakes the readers.
-    fn hold(&self, piece: usize, file: &PieceFile) {
+    fn on_stored(&self, piece: usize, file: &PieceFile) {
         let mut state = self.state();
         state.exchange.arrived(piece);
         state.announce_news();
@@ -720,16 +722,19 @@ impl SharedBlob {
     pub(super) fn held(&self) -> u64 {
         let state = self.state();
         let have = state.exchange.have();
-        let first = (0..have.length()).find(|piece| !have.contains(*piece)).unwrap_or(have.length());
-        (first as u64 * piece_bytes(self.size)).min(self.size)
+        let first_missing = (0..have.length()).find(|piece| !have.contains(*piece)).unwrap_or(have.length());
+        (first_missing as u64 * piece_bytes(self.size)).min(self.size)
     }
 
     /// The complete file, if one list accepted all pieces and nothing else changed it. That proves its digest. Only the first
     /// caller gets it.
     pub(super) fn whole(&self) -> Option<VerifiedFile> {
         let PieceStorage::Partial(file) = &self.content else { return None };
+        if !self.is_complete() {
+            return None;
+        }
         // Seal the file first, so that no piece that a later list accepts can be written to it.
-        let identity = self.is_complete().then(|| file.seal())??;
+        let identity = file.seal()?;
         let state = self.state();
         if state.was_list_replaced {
             return None;
@@ -747,7 +752,7 @@ impl SharedBlob {
     /// Notes that the store has moved the file.
     pub(super) fn moved(&self) {
         if let PieceStorage::Partial(file) = &self.content {
-            file.moved();
+            file.mark_moved();
         }
     }
 
@@ -764,22 +769,22 @@ impl SharedBlob {
         let unchecked: Vec<usize> = self.state().unchecked.iter().collect();
         let mut recovered = 0;
         for piece in unchecked {
-            let is_right = self.is_right(piece, file).await;
+            let verified = self.verify_in_file(piece, file).await;
             let mut state = self.state();
             state.unchecked.remove(piece);
-            if matches!(is_right, Ok(true)) {
+            if matches!(verified, Ok(true)) {
                 drop(state);
-                self.hold(piece, file);
+                self.on_stored(piece, file);
                 recovered += 1;
                 continue;
             }
-            if !matches!(is_right, Ok(false)) {
+            if verified.is_err() {
                 state.unchecked = PieceSet::empty(state.exchange.have().length());
             }
             state.exchange.notify_all();
             state.announce_news();
             drop(state);
-            is_right?;
+            verified?;
         }
         if recovered > 0 {
             tracing::info!(digest = %self.digest, pieces = recovered, "resuming an interrupted download with its verified pieces");
@@ -788,7 +793,7 @@ impl SharedBlob {
     }
 
     /// Whether the file has the right bytes of a piece.
-    async fn is_right(&self, piece: usize, file: &PieceFile) -> io::Result<bool> {
+    async fn verify_in_file(&self, piece: usize, file: &PieceFile) -> io::Result<bool> {
         let list = self.list_for(piece, file).await.ok_or(io::ErrorKind::TimedOut)?;
         let bytes = file.read(piece as u64 * piece_bytes(self.size), self.length_of(piece)).await?;
         let digest = self.digest.clone();
@@ -802,9 +807,9 @@ impl SharedBlob {
 
     /// Up to `max` bytes from `offset`, which must be in a piece that is here.
     pub(super) async fn read(&self, offset: u64, max: usize) -> io::Result<Bytes> {
-        let piece = piece_bytes(self.size);
-        let left = (offset / piece + 1).saturating_mul(piece).min(self.size) - offset;
-        let length = usize::try_from(left).unwrap_or(usize::MAX).min(max).min(READ_BYTES_MAX);
+        let piece_size = piece_bytes(self.size);
+        let piece_end = (offset / piece_size + 1).saturating_mul(piece_size).min(self.size);
+        let length = usize::try_from(piece_end - offset).unwrap_or(usize::MAX).min(max).min(READ_BYTES_MAX);
         let blob = match &self.content {
             PieceStorage::Partial(file) => Blob::new(self.size, file.reader()),
             PieceStorage::Stored(blob) | PieceStorage::Arriving(blob) => blob.clone(),
@@ -842,7 +847,7 @@ impl State {
 
     fn broadcast_list(&mut self) {
         // A connection that has ended is removed by its task.
-        self.sessions.values_mut().for_each(|session| _ = session.tell_list(&self.list));
+        self.sessions.values_mut().for_each(|session| _ = session.send_list(&self.list));
     }
 }
 
@@ -871,7 +876,7 @@ mod tests {
         let name = RepositoryName::parse("you/app").unwrap();
         let (file, length) = file.unwrap();
         let blob = SharedBlob::partial(1, digest, name, size, file, length);
-        (0..PIECES / 2).for_each(|piece| blob.grew(piece, None));
+        (0..PIECES / 2).for_each(|piece| blob.on_upstream_piece(piece, None));
         blob
     }
 
@@ -946,14 +951,14 @@ mod tests {
             let [liar, second, third] =
                 [1, 2, 3].map(|id| blob.join(NodeId([id; 32]), NodeId([id; 32]), Abilities::Asks).unwrap().0);
             if lied {
-                blob.vote(&liar, 0, vec![[2; 32]; PIECES - 1]).unwrap();
+                blob.on_list(&liar, 0, vec![[2; 32]; PIECES - 1]).unwrap();
             }
             // The list may grow, as long as its beginning stays the same.
-            blob.vote(&second, 0, right[..3].to_vec()).unwrap();
-            blob.vote(&second, 3, right[3..].to_vec()).unwrap();
-            blob.vote(&third, 0, right.clone()).unwrap();
+            blob.on_list(&second, 0, right[..3].to_vec()).unwrap();
+            blob.on_list(&second, 3, right[3..].to_vec()).unwrap();
+            blob.on_list(&third, 0, right.clone()).unwrap();
             assert!(blob.whole().is_none() && blob.held() == blob.size / 2);
-            (PIECES / 2..PIECES).for_each(|piece| blob.grew(piece, None));
+            (PIECES / 2..PIECES).for_each(|piece| blob.on_upstream_piece(piece, None));
             assert_eq!(blob.held(), blob.size);
             assert_eq!(blob.whole().map(|file| file.list.states().to_vec()), (!lied).then(|| right.clone()));
         }
