@@ -28,6 +28,7 @@ mod parts;
 mod patterns;
 pub mod reference;
 pub mod replication;
+pub mod retention;
 mod s3;
 pub(crate) mod scan;
 mod secret;
@@ -193,15 +194,7 @@ impl Settings {
         if self.limits.connections_max == Some(0) {
             return contradiction("`limits.connections_max` is 0, so nobody could connect".to_owned());
         }
-        if let Some(rule) =
-            self.gc.retention.iter().find(|rule| !rule.keeps_something() && rule.untagged_after.is_none())
-        {
-            return contradiction(format!(
-                "the rule of `gc.retention` for `{}` keeps nothing, so it would delete every tag there; set `keep_newest`, \
-                 `keep_pushed_within`, `keep_pulled_within`, `keep_tags` or `untagged_after`",
-                rule.repositories
-            ));
-        }
+        self.gc.retention.iter().try_for_each(retention::Retention::check)?;
         let most = Size(MANIFEST_BYTES_MAX as u64);
         if self.manifests.bytes_max > most {
             return contradiction(format!("`manifests.bytes_max` must be at most `{most}`"));

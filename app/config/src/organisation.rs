@@ -7,7 +7,8 @@ use dockless_runtime::Disk;
 use serde::Deserialize;
 use toml::Value;
 
-use crate::settings::{ImmutableTags, Retention};
+use crate::retention::Retention;
+use crate::settings::ImmutableTags;
 use crate::trust::{self, Trust};
 use crate::{ConfigError, Settings};
 

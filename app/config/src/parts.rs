@@ -1,17 +1,16 @@
 //! Converts the configuration into the settings of each crate.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use dockless_engines::{EngineSettings, Share};
 use dockless_oci::hex;
-use dockless_registry::access::{GroupRules, KEY_BYTES, Pattern};
-use dockless_registry::gc::retention::{Keep, Retention};
+use dockless_registry::access::{GroupRules, KEY_BYTES};
 use dockless_registry::{Action, ImmutableTags, ScanScope};
 use dockless_runtime::disk::Disk;
 
 use super::ConfigError;
 use super::engine::Address;
+use super::retention::Retention;
 use super::settings::{GrantedAction, Settings};
 use super::units::Size;
 
@@ -65,8 +64,8 @@ impl Settings {
             scrub_every: self.storage.scrub_every.0,
             quotas: self.storage.quotas.iter().map(quota_of).collect(),
             index: self.index.parts(),
-            retention: self.gc.retention.iter().flat_map(retention_of).collect(),
-            owners_retention: self.organisation.retention.iter().flat_map(retention_of).collect(),
+            retention: self.gc.retention.iter().flat_map(Retention::parts).collect(),
+            owners_retention: self.organisation.retention.iter().flat_map(Retention::parts).collect(),
             cache_bytes_max: in_memory(self.limits.cache_bytes_max),
             data_directory: Some(data.to_owned()),
             ..Default::default()
@@ -200,21 +199,6 @@ fn immutable_of(rule: &super::settings::ImmutableTags) -> impl Iterator<Item = I
     rule.repositories.iter().flat_map(|repositories| {
         rule.tags.iter().map(|tags| ImmutableTags { repositories: repositories.clone(), tags: tags.clone() })
     })
-}
-
-/// Converts a rule into those of the registry: one for each pattern.
-fn retention_of(rule: &super::settings::Retention) -> impl Iterator<Item = Retention> {
-    let keep = Keep {
-        newest: rule.keep_newest,
-        pushed_within: rule.keep_pushed_within.map(|period| period.0),
-        pulled_within: rule.keep_pulled_within.map(|period| period.0),
-        tags: match rule.keeps_something() {
-            true => rule.keep_tags.clone(),
-            false => Pattern::parse_tags("*").into_iter().collect(),
-        },
-        untagged_for: rule.untagged_after.map(|time| time.0.unwrap_or(Duration::MAX)),
-    };
-    rule.repositories.iter().cloned().map(move |repositories| Retention { repositories, keep: keep.clone() })
 }
 
 /// Converts an action into the registry's type.

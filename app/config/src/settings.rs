@@ -18,6 +18,7 @@ use super::ndn::Ndn;
 use super::openid::OpenId;
 use super::patterns::{self, Patterns};
 use super::replication::Replication;
+use super::retention::Retention;
 use super::s3::S3;
 use super::scan::Scan;
 use super::secret::Secret;
@@ -420,44 +421,6 @@ pub struct Gc {
     /// `keep_` conditions. Without a rule all tags are kept, and immutable tags always are. `dockless gc --dry-run` shows
     /// what a rule would do.
     pub retention: Vec<Retention>,
-}
-
-/// Which tags stay in some repositories: each that one of the keys below keeps.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Retention {
-    /// What you call the rule.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) name: Option<String>,
-    /// Patterns of the repositories.
-    #[schemars(with = "Vec<String>")]
-    pub repositories: Patterns,
-    /// The number of most recently pushed tags to keep.
-    #[serde(default)]
-    pub(crate) keep_newest: usize,
-    /// Tags that were pushed within this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) keep_pushed_within: Option<Period>,
-    /// Tags whose image was pulled within this time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) keep_pulled_within: Option<Period>,
-    /// Patterns of tags, such as `v*`.
-    #[schemars(with = "Vec<String>")]
-    #[serde(default, deserialize_with = "patterns::tags")]
-    pub(crate) keep_tags: Vec<Pattern>,
-    /// Replaces `gc.untagged_after` in these repositories. A rule with only this key keeps all tags.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub untagged_after: Option<PeriodOrNever>,
-}
-
-impl Retention {
-    /// Whether it has a condition for keeping tags.
-    pub(crate) fn keeps_something(&self) -> bool {
-        self.keep_newest > 0
-            || self.keep_pushed_within.is_some()
-            || self.keep_pulled_within.is_some()
-            || !self.keep_tags.is_empty()
-    }
 }
 
 /// Tags that never change.

@@ -12,6 +12,7 @@ mod content;
 mod error;
 mod fetch;
 pub mod gc;
+mod keep;
 mod names;
 mod page;
 mod quota;
@@ -33,13 +34,14 @@ pub use collector::Collector;
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead, Origin};
 pub use error::Error;
 pub use fetch::Fetch;
+pub use keep::{Keep, Retention};
 pub use names::{
     AwaitedImage, BlobLink, Copies, Freshness, LatestBuild, ListOf, NameSync, Names, NamesError,
 };
 pub use page::{PAGE_ITEMS_MAX, Page, scan};
 pub use quota::{QuotaUse, Quotas};
 pub use scrub::{ScrubStatus, Scrubber};
-pub use settings::{ImmutableTags, Keep, Quota, Retention, StorageSettings, is_bucket};
+pub use settings::{ImmutableTags, Quota, StorageSettings, is_bucket};
 pub use shared_keys::{SharedKeys, key_row, keys_in};
 pub use signature_tag::{is_cosign_tag, signature_subject, signature_tags};
 pub use statistics::Content;

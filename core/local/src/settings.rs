@@ -6,7 +6,8 @@ use dockless_access::{Namespace, Pattern, RuleKind};
 use dockless_meta::is_object_tag;
 use dockless_oci::{RepositoryName, Tag};
 use dockless_spans::IndexSettings;
-use serde_json::{Value, json};
+
+use crate::keep::Retention;
 
 /// What a node accepts and keeps. The limits of uploads are settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,80 +165,5 @@ impl Quota {
     /// Its patterns, separated by commas.
     pub fn name(&self) -> String {
         self.repositories.iter().map(Pattern::as_str).collect::<Vec<_>>().join(", ")
-    }
-}
-
-/// A retention rule. The first one that matches a repository applies.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Retention {
-    /// The pattern for repositories.
-    pub repositories: Pattern,
-    /// The tags to keep.
-    pub keep: Keep,
-}
-
-impl Retention {
-    /// The form of the rule that the members of a cluster compare. Without `untagged_for`, it equals the form of
-    /// earlier releases.
-    #[must_use]
-    pub fn comparable(&self) -> Value {
-        let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = &self.keep;
-        let mut tags = Vec::from_iter(tags.iter().map(Pattern::as_str));
-        tags.sort_unstable();
-        let rule = json!([self.repositories, newest, pushed_within, pulled_within, tags]);
-        match untagged_for {
-            Some(time) => json!([rule, time]),
-            None => rule,
-        }
-    }
-
-    /// The rule that keeps what this one or `other` keeps. `untagged_for` is the default for a rule that does not set
-    /// it.
-    fn or(mut self, other: Self, untagged_for: Duration) -> Self {
-        self.keep.newest = self.keep.newest.max(other.keep.newest);
-        self.keep.pushed_within = self.keep.pushed_within.max(other.keep.pushed_within);
-        self.keep.pulled_within = self.keep.pulled_within.max(other.keep.pulled_within);
-        self.keep.untagged_for = match (self.keep.untagged_for, other.keep.untagged_for) {
-            (None, None) => None,
-            (a, b) => Some(a.unwrap_or(untagged_for).max(b.unwrap_or(untagged_for))),
-        };
-        self.keep.tags.extend(other.keep.tags);
-        self
-    }
-}
-
-/// Conditions for keeping a tag, one of which must be met. Immutable tags, tags of unknown age and objects of
-/// buckets are always kept, and signature tags as long as their image.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Keep {
-    /// The number of newest tags to keep.
-    pub newest: usize,
-    /// Keep tags that were pushed within this time.
-    pub pushed_within: Option<Duration>,
-    /// Keep tags whose image was pulled within this time.
-    pub pulled_within: Option<Duration>,
-    /// Keep tags that match one of these patterns ([`Pattern::parse_tags`]).
-    pub tags: Vec<Pattern>,
-    /// How long manifests without a tag are kept, instead of `gc.untagged_after`; [`Duration::MAX`] means for ever.
-    pub untagged_for: Option<Duration>,
-}
-
-impl Keep {
-    /// The tags that each condition keeps, in words. `in_words` writes a time.
-    pub fn conditions(&self, in_words: fn(Duration) -> String) -> Vec<String> {
-        let Self { newest, pushed_within, pulled_within, tags, untagged_for: _ } = self;
-        let mut kept = Vec::new();
-        if *newest > 0 {
-            kept.push(format!("the {newest} newest"));
-        }
-        kept.extend(pushed_within.map(|time| format!("those pushed within {}", in_words(time))));
-        kept.extend(pulled_within.map(|time| format!("those pulled within {}", in_words(time))));
-        if !tags.is_empty() {
-            kept.push(format!(
-                "those called {}",
-                Vec::from_iter(tags.iter().map(Pattern::as_str)).join(", ")
-            ));
-        }
-        kept
     }
 }

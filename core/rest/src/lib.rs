@@ -19,6 +19,7 @@ pub mod prefetch;
 pub mod replication;
 pub mod repositories;
 pub mod route;
+pub mod rules;
 pub mod scans;
 pub mod settings;
 pub mod storage;

@@ -1,13 +1,12 @@
 //! Garbage collection, pruning, backups, and moving blobs to another backend.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_registry::access::Pattern;
-use dockless_registry::gc::retention::{Keep, Retention};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::rules::RetentionRule;
 
 /// Unfinished uploads, the oldest first.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -104,38 +103,6 @@ pub struct Plan {
     pub rule: Option<RetentionRule>,
     /// A page, sorted by digest. The last digest is the `after` of the next page.
     pub manifests: Vec<PlannedManifest>,
-}
-
-/// A rule of `gc.retention`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct RetentionRule {
-    /// The repositories to which it applies.
-    pub repositories: Pattern,
-    /// The number of most recently pushed tags that are kept.
-    pub keep_newest: usize,
-    /// Tags that were pushed within this time are kept.
-    pub keep_pushed_within_ms: Option<u64>,
-    /// Tags that were pulled within this time are kept.
-    pub keep_pulled_within_ms: Option<u64>,
-    /// Tags that are always kept.
-    pub keep_tags: Vec<Pattern>,
-    /// How long manifests without a tag are kept, if the rule says so. The largest number means for ever.
-    pub untagged_after_ms: Option<u64>,
-}
-
-impl From<&Retention> for RetentionRule {
-    fn from(Retention { repositories, keep }: &Retention) -> Self {
-        let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = keep;
-        let whole_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        Self {
-            repositories: repositories.clone(),
-            keep_newest: *newest,
-            keep_pushed_within_ms: pushed_within.map(whole_ms),
-            keep_pulled_within_ms: pulled_within.map(whole_ms),
-            keep_tags: tags.clone(),
-            untagged_after_ms: untagged_for.map(whole_ms),
-        }
-    }
 }
 
 /// What will happen to a manifest.

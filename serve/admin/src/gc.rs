@@ -14,8 +14,9 @@ use dockless_registry::gc::{Cursor, Wait};
 use dockless_registry::{Error, Registry};
 use dockless_rest::operations as op;
 use dockless_rest::repositories::RemovedRepository;
+use dockless_rest::rules::RetentionRule;
 use dockless_rest::storage::{
-    Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Prune, Pruned, RetentionRule, Unused,
+    Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Prune, Pruned, Unused,
 };
 use http::Response;
 

@@ -2,18 +2,17 @@
 
 mod fields;
 pub(super) mod form;
-mod kinds;
 
 use dockless_admin::{own_rules, settings};
 use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
 use dockless_rest::operations as op;
+use dockless_rest::rules::{KINDS, Kind};
 use dockless_rest::settings::{RuleState, StoredRule};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
-use self::kinds::{KINDS, Kind};
 use super::frame::{ago, page, with_query};
 use super::{Visit, html as respond};
 

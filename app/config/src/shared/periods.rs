@@ -5,10 +5,8 @@ use toml::Value;
 use super::keys::KEYS;
 use super::{Document, invalid};
 use crate::ConfigError;
+use crate::retention::DELETING;
 use crate::units::{InvalidPeriod, Period};
-
-/// The fields after whose time something is deleted.
-const DELETING: [&str; 4] = ["keep_pushed_within", "keep_pulled_within", "untagged_after", "grace"];
 
 /// The endings of the names of all fields with a time.
 const ENDINGS: [&str; 5] = ["_within", "_after", "_for", "every", "grace"];

@@ -1,4 +1,4 @@
-//! Retention rules: which tags of a repository are kept.
+//! Removes the tags that a retention rule (`keep.rs`) does not keep.
 //!
 //! A tag is removed only if no reason to keep it is left, and missing knowledge is such a reason. Three things ensure it:
 //!
@@ -14,8 +14,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::{Command, Member, NameChange, Stamp, TagCondition, View, is_object_tag};
-use dockless_oci::manifest::ReferenceKind;
+use dockless_meta::{Command, Member, NameChange, Stamp, TagCondition};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::Job;
 use futures_util::future::join_all;
@@ -25,15 +24,14 @@ use super::uses::{Inquiry, UseTracker};
 use crate::actor::Actor;
 use crate::error::Error;
 use crate::fetch::Fetch;
+use crate::keep::{DatedTag, ELSEWHERE, RetentionFacts, UNCONFIRMED, dated_tags};
 use crate::names::Freshness;
-use crate::page::scan;
 use crate::settings::StorageSettings;
 use crate::signature_tag::signature_subject;
 use crate::statistics::Content;
 use crate::storage::LocalStorage;
 
-pub use crate::settings::Keep;
-pub use crate::settings::Retention;
+pub use crate::keep::{EvaluatedTag, Keep, Retention};
 
 /// Tags that are removed concurrently, and share syncs of the journal.
 const AT_ONCE: usize = 64;
@@ -41,28 +39,6 @@ const AT_ONCE: usize = 64;
 /// How far a member of a swarm dates back the expiry of a tag, so that a push on an unreachable member wins against it.
 /// Deletions are forgotten 90 days after their date.
 const BACKDATED_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-
-/// The reason to keep a tag that an unreachable member may have pushed or pulled.
-const UNCONFIRMED: &str = "kept until the other members agree";
-
-/// The reason to keep a tag whose pulls only the replica holders know.
-const ELSEWHERE: &str = "its image is on other members";
-
-/// A tag and the reason to keep it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EvaluatedTag {
-    pub tag: Tag,
-    /// What it points to.
-    pub digest: Digest,
-    /// Why it is kept; `None` if it will be removed.
-    pub kept: Option<&'static str>,
-    /// The image that a signature tag belongs to.
-    image: Option<Digest>,
-    /// The time of the push that was evaluated.
-    since_ms: Option<u64>,
-    /// In a swarm, the time of the change that was evaluated.
-    changed_ms: u64,
-}
 
 /// The result of pruning a repository.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,10 +133,7 @@ impl Pruner {
         let rule = settings.retention_of(repository, self.fetcher.is_mirrored(repository));
         let Some(Retention { keep, .. }) = rule else { return Ok(false) };
         let now_ms = self.local.runtime.clock.unix_ms();
-        if settings.is_immutable(repository, tag)
-            || keep.tags.iter().any(|pattern| pattern.matches(tag.as_str()))
-            || keep.pushed_within.is_some_and(|time| pushed_ms.saturating_add(millis(time)) > now_ms)
-        {
+        if settings.is_immutable(repository, tag) || keep.covers_push(tag, pushed_ms, now_ms) {
             return Ok(false);
         }
         let tags = dated_tags(&self.local.view()?.for_job(&self.job), repository)?;
@@ -426,8 +399,7 @@ impl Pruner {
     }
 }
 
-/// Evaluates the tags of a repository, in byte order, with what this node knows. If uses are known only until an
-/// earlier time than now, the rule is applied as it was then.
+/// Evaluates the tags of a repository with what this node knows.
 fn evaluate(
     pruner: &Pruner,
     settings: &StorageSettings,
@@ -437,107 +409,15 @@ fn evaluate(
     until_ms: u64,
 ) -> Result<Vec<EvaluatedTag>, Error> {
     let local = &*pruner.local;
-    let uses = &pruner.uses.log;
     let view = local.view()?.for_job(&pruner.job);
-    let now_ms = local.runtime.clock.unix_ms().min(until_ms);
-    let tags = dated_tags(&view, repository)?;
-    // Signatures count among the newest tags only in a repository of their own (`COSIGN_REPOSITORY`).
-    let has_images = !collected.is_empty() || tags.iter().any(|dated| dated.subject.is_none());
-    let counts_for_newest =
-        |dated: &DatedTag| !is_object_tag(&dated.tag) && (dated.subject.is_none() || !has_images);
-    let mut times: Vec<u64> =
-        tags.iter().filter(|dated| counts_for_newest(dated)).filter_map(|dated| dated.since_ms).collect();
-    times.retain(|at_ms| *at_ms <= until_ms);
-    times.sort_unstable_by(|a, b| b.cmp(a));
-    // If several tags have the same time, more than `newest` are kept.
-    let oldest_kept_ms = times.iter().take(keep.newest).next_back().copied();
-    let is_within = |at_ms: u64, time: Option<Duration>| {
-        time.is_some_and(|time| at_ms.saturating_add(millis(time)) > now_ms)
-    };
-    let image_exists = |image: &Digest| -> Result<bool, Error> {
-        Ok(view.manifest_head(repository, image)?.is_some()
-            || !view.tags_of(repository, image, 1)?.is_empty()
-            || (!collected.contains(image) && !view.manifest_holders(image, 1)?.is_empty()))
-    };
-    // The first reason to keep a tag; `None` if there is none.
-    let reason = |dated: &DatedTag| -> Result<Option<&'static str>, Error> {
-        let DatedTag { tag, digest, since_ms, changed_ms, subject } = dated;
-        // Use the later of both times: when the same image was pushed again, earlier releases updated only
-        // `changed_ms`.
-        let pushed_ms = since_ms.map(|at_ms| at_ms.max(*changed_ms));
-        Ok(Some(match (pushed_ms, subject) {
-            // Rules for images would delete the data of users.
-            _ if is_object_tag(tag) => "an object of a bucket",
-            _ if settings.is_immutable(repository, tag) => "immutable",
-            _ if keep.tags.iter().any(|pattern| pattern.matches(tag.as_str())) => "kept by its name",
-            (_, Some(image)) if image_exists(image)? => "stays as long as its image",
-            (Some(at_ms), Some(image))
-                if !collected.contains(image) && is_within(at_ms, Some(local.settings.gc_grace)) =>
-            {
-                "its image may still be pushed"
-            }
-            (None, _) => "of unknown age",
-            (Some(at_ms), _) if at_ms > until_ms => UNCONFIRMED,
-            (Some(at_ms), _)
-                if counts_for_newest(dated)
-                    && oldest_kept_ms.is_some_and(|oldest_kept_ms| at_ms >= oldest_kept_ms) =>
-            {
-                "one of the newest"
-            }
-            (Some(at_ms), _) if is_within(at_ms, keep.pushed_within) => "pushed lately",
-            _ if keep.pulled_within.is_none() => return Ok(None),
-            // Only a member with the manifest knows the platforms whose uses count.
-            _ if view.manifest_head(repository, digest)?.is_none() => ELSEWHERE,
-            _ if is_within(uses.last_pull(&view, repository, digest)?, keep.pulled_within) => "pulled lately",
-            _ => return Ok(None),
-        }))
-    };
-    tags.into_iter()
-        .map(|dated| {
-            Ok(EvaluatedTag {
-                kept: reason(&dated)?,
-                tag: dated.tag,
-                digest: dated.digest,
-                image: dated.subject,
-                since_ms: dated.since_ms,
-                changed_ms: dated.changed_ms,
-            })
-        })
-        .collect()
-}
-
-struct DatedTag {
-    tag: Tag,
-    digest: Digest,
-    since_ms: Option<u64>,
-    changed_ms: u64,
-    /// The image that a signature tag belongs to.
-    subject: Option<Digest>,
-}
-
-fn dated_tags(view: &View, repository: &RepositoryName) -> Result<Vec<DatedTag>, Error> {
-    let mut tags = Vec::new();
-    for row in scan(|after: Option<&(Tag, _)>, limit| {
-        view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
-    }) {
-        let (tag, digest) = row?;
-        let since_ms = view.tagged_since(repository, &tag, &digest)?;
-        let change = view.change(repository, &Reference::Tag(tag.clone()))?;
-        let changed_ms = change.map_or(0, |change| change.stamp.time_ms);
-        let mut subject = signature_subject(&tag);
-        if subject.is_some() && !tag.as_str().contains('.') && !lists_referrers(view, repository, &digest)? {
-            // Some build tools tag images with a hash in the same form.
-            subject = None;
-        }
-        tags.push(DatedTag { tag, digest, since_ms, changed_ms, subject });
-    }
-    Ok(tags)
-}
-
-/// Whether a manifest may be an index of the referrers tag schema: it lists no layers and no images without a subject.
-fn lists_referrers(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-    let facts = view.facts(repository, digest)?.unwrap_or_default();
-    let Some(first) = facts.references.first() else { return Ok(true) };
-    Ok(first.kind == ReferenceKind::Manifest
-        && view.facts(repository, &first.digest)?.is_none_or(|facts| facts.subject.is_some()))
+    keep.evaluate(&RetentionFacts {
+        view: &view,
+        repository,
+        collected,
+        now_ms: local.runtime.clock.unix_ms().min(until_ms),
+        until_ms,
+        grace: local.settings.gc_grace,
+        is_immutable: &|tag| settings.is_immutable(repository, tag),
+        last_pull: &|image| pruner.uses.log.last_pull(&view, repository, image),
+    })
 }

@@ -1,53 +1,48 @@
 //! From a rule to the inputs of its form, and back.
 
 use dockless_common::query::Query;
+use dockless_rest::rules::{Field, Input, Kind};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-use super::kinds::{Field, Input, Kind};
-
-impl Field {
-    /// Its value in a rule, as the form has it.
-    pub(super) fn text(&self, rule: &Value) -> String {
-        let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let separator = if self.input == Input::Words { " " } else { "\n" };
-        match (&rule[self.name], self.input) {
-            (Value::Null, Input::Choice(choices)) => choices[0].0.to_owned(),
-            (Value::Null | Value::Bool(false), _) | (_, Input::Secret) => String::new(),
-            (Value::Array(items), _) => {
-                Vec::from_iter(items.iter().map(word)).join(separator).trim().to_owned()
-            }
-            (value, _) => word(value).trim().to_owned(),
-        }
+/// A field's value in a rule, as the form has it.
+fn stored_text(field: &Field, rule: &Value) -> String {
+    let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let separator = if field.input == Input::Words { " " } else { "\n" };
+    match (&rule[field.name], field.input) {
+        (Value::Null, Input::Choice(choices)) => choices[0].0.to_owned(),
+        (Value::Null | Value::Bool(false), _) | (_, Input::Secret) => String::new(),
+        (Value::Array(items), _) => Vec::from_iter(items.iter().map(word)).join(separator).trim().to_owned(),
+        (value, _) => word(value).trim().to_owned(),
     }
+}
 
-    /// The text that a browser has sent for it. Browsers send each line break as CRLF.
-    fn sent(&self, form: &Query) -> String {
-        let text = form.get(self.name).unwrap_or_default().replace("\r\n", "\n");
-        if self.input == Input::Secret { text } else { text.trim().to_owned() }
-    }
+/// The text that a browser has sent for a field. Browsers send each line break as CRLF.
+fn sent_text(field: &Field, form: &Query) -> String {
+    let text = form.get(field.name).unwrap_or_default().replace("\r\n", "\n");
+    if field.input == Input::Secret { text } else { text.trim().to_owned() }
+}
 
-    fn value(&self, text: &str) -> Result<Value, String> {
-        let list = |items: &mut dyn Iterator<Item = &str>| {
-            items.map(str::trim).filter(|item| !item.is_empty()).collect()
-        };
-        Ok(match self.input {
-            Input::Text | Input::Secret | Input::Choice(_) => text.into(),
-            Input::Number => text
-                .parse::<u32>()
-                .map_err(|_| format!("`{}`: it needs a whole number, not `{text}`", self.name))?
-                .into(),
-            Input::Words => list(&mut text.split([',', ' ', '\t'])),
-            Input::Lines => list(&mut text.lines()),
-            Input::File => format!("{text}\n").into(),
-            Input::Files => vec![format!("{text}\n")].into(),
-            Input::Flag => true.into(),
-        })
-    }
+fn value_of(field: &Field, text: &str) -> Result<Value, String> {
+    let list = |items: &mut dyn Iterator<Item = &str>| {
+        items.map(str::trim).filter(|item| !item.is_empty()).collect()
+    };
+    Ok(match field.input {
+        Input::Text | Input::Secret | Input::Choice(_) => text.into(),
+        Input::Number => text
+            .parse::<u32>()
+            .map_err(|_| format!("`{}`: it needs a whole number, not `{text}`", field.name))?
+            .into(),
+        Input::Words => list(&mut text.split([',', ' ', '\t'])),
+        Input::Lines => list(&mut text.lines()),
+        Input::File => format!("{text}\n").into(),
+        Input::Files => vec![format!("{text}\n")].into(),
+        Input::Flag => true.into(),
+    })
+}
 
-    fn removal(&self) -> String {
-        format!("without-{}", self.name)
-    }
+fn removal_name(field: &Field) -> String {
+    format!("without-{}", field.name)
 }
 
 /// What is wrong with one field.
@@ -74,13 +69,15 @@ impl Mistake {
 pub(super) fn read(kind: &Kind, stored: &Value, form: &Query) -> Result<Value, String> {
     let mut rule = stored.as_object().cloned().unwrap_or_else(Map::new);
     for field in kind.all_fields() {
-        let text = field.sent(form);
-        if form.get(&field.removal()).is_none() && text == field.text(stored).replace("\r\n", "\n") {
+        let text = sent_text(field, form);
+        if form.get(&removal_name(field)).is_none()
+            && text == stored_text(field, stored).replace("\r\n", "\n")
+        {
             continue;
         }
         match text.is_empty() {
             true => rule.remove(field.name),
-            false => rule.insert(field.name.to_owned(), field.value(&text)?),
+            false => rule.insert(field.name.to_owned(), value_of(field, &text)?),
         };
     }
     Ok(rule.into())
@@ -94,16 +91,16 @@ pub(super) fn inputs(
     mistake: Option<&Mistake>,
     is_own: bool,
 ) -> Markup {
-    let text = |field: &Field| sent.map_or_else(|| field.text(stored), |form| field.sent(form));
+    let text = |field: &Field| sent.map_or_else(|| stored_text(field, stored), |form| sent_text(field, form));
     let one = |field: &Field| {
-        let is_removed = sent.is_some_and(|form| form.get(&field.removal()).is_some());
+        let is_removed = sent.is_some_and(|form| form.get(&removal_name(field)).is_some());
         html! {
             (input(field, &text(field), !stored[field.name].is_null(), is_own))
             @if let Some(mistake) = mistake.filter(|mistake| mistake.name == field.name) {
                 div class="minus name" { (mistake.text) }
             }
             @if field.input == Input::Secret && !stored[field.name].is_null() {
-                label class="choice" { input type="checkbox" name=(field.removal()) checked[is_removed]; "Remove the stored one" }
+                label class="choice" { input type="checkbox" name=(removal_name(field)) checked[is_removed]; "Remove the stored one" }
             }
         }
     };
@@ -157,13 +154,13 @@ pub(super) fn summary(kind: &Kind, rule: &Value) -> (String, Vec<String>) {
             }
             Input::Secret | Input::File | Input::Files => "stored".to_owned(),
             Input::Choice(choices) => {
-                let text = field.text(rule);
+                let text = stored_text(field, rule);
                 choices
                     .iter()
                     .find(|(value, _)| *value == text)
                     .map_or(text, |(_, label)| (*label).to_owned())
             }
-            _ => field.text(rule).replace('\n', ", "),
+            _ => stored_text(field, rule).replace('\n', ", "),
         };
         Some((format!("{}: ", field.label.trim_end_matches(", one a line")), text))
     });

@@ -5,13 +5,13 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_oci::{Digest, ErrorCode};
+use dockless_rest::rules::{KINDS, Kind};
 use dockless_rest::settings::ChangeKind;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use super::fields::Mistake;
-use super::kinds::{KINDS, Kind};
 use super::{Scope, fields};
 use crate::account::unknown_form;
 use crate::form::Done;

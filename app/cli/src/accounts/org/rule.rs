@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use dockless_config::failure::Failure;
+use dockless_config::retention::KeepFlags;
 use dockless_config::{FileOrText, read_key_file};
 use dockless_rest::operations as op;
 use dockless_rest::settings::{NewRule, OwnRules};
@@ -38,18 +39,8 @@ pub(super) struct Rule {
     /// A pattern of its repositories; may be given several times [default: ORGANISATION/**]
     #[arg(long, value_name = "PATTERN", requires = "name", group = "fields")]
     repositories: Vec<String>,
-    /// retention: keep this many of the newest tags
-    #[arg(long, value_name = "N", requires = "name", group = "fields")]
-    keep_newest: Option<u32>,
-    /// retention: keep the tags that were pushed within this time, such as 30d
-    #[arg(long, value_name = "TIME", requires = "name", group = "fields")]
-    keep_pushed_within: Option<String>,
-    /// retention: keep the tags that were pulled within this time
-    #[arg(long, value_name = "TIME", requires = "name", group = "fields")]
-    keep_pulled_within: Option<String>,
-    /// retention: keep the tags that match; may be given several times
-    #[arg(long, value_name = "PATTERN", requires = "name", group = "fields")]
-    keep_tags: Vec<String>,
+    #[command(flatten)]
+    keep: KeepFlags,
     /// immutable: the tags that can be neither moved nor deleted; may be given several times
     #[arg(long, value_name = "PATTERN", requires = "name", group = "fields")]
     tags: Vec<String>,
@@ -97,15 +88,12 @@ impl Rule {
         let mut value = json!({
             "name": name,
             "repositories": if self.repositories.is_empty() { &all[..] } else { &self.repositories },
-            "keep_newest": self.keep_newest,
-            "keep_pushed_within": self.keep_pushed_within,
-            "keep_pulled_within": self.keep_pulled_within,
-            "keep_tags": self.keep_tags,
             "tags": self.tags,
             "keys": keys.map_err(|error| Failure::usage(error.to_string()))?,
             "mode": self.warn.then_some("warn"),
         });
         if let Some(fields) = value.as_object_mut() {
+            fields.extend(self.keep.fields());
             fields.retain(|_, value| !value.is_null() && *value != json!([]));
         }
         Ok(value)

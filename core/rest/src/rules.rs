@@ -1,10 +1,17 @@
-//! The kinds of rules that have a form, and their fields. The names are those of the configuration.
+//! Rules as clients see them: the fields of each kind, by their names in the configuration, and the rule of a plan.
+
+use std::time::Duration;
+
+use dockless_registry::access::Pattern;
+use dockless_registry::gc::retention::{Keep, Retention};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use Input::{Choice, File, Files, Flag, Lines, Number, Secret, Text, Words};
 
 /// How a field is typed in.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Input {
+pub enum Input {
     /// One line.
     Text,
     /// A whole number.
@@ -26,12 +33,12 @@ pub(super) enum Input {
 }
 
 /// One field of a rule.
-pub(super) struct Field {
-    pub(super) name: &'static str,
-    pub(super) label: &'static str,
-    pub(super) input: Input,
-    pub(super) example: &'static str,
-    pub(super) is_required: bool,
+pub struct Field {
+    pub name: &'static str,
+    pub label: &'static str,
+    pub input: Input,
+    pub example: &'static str,
+    pub is_required: bool,
 }
 
 const fn field(name: &'static str, input: Input, label: &'static str, example: &'static str) -> Field {
@@ -43,22 +50,22 @@ const fn required(name: &'static str, input: Input, label: &'static str, example
 }
 
 /// A kind of rule.
-pub(super) struct Kind {
+pub struct Kind {
     /// Its key in the settings.
-    pub(super) key: &'static str,
+    pub key: &'static str,
     /// Its name among the rules of owners, if they may set it.
-    pub(super) own: Option<&'static str>,
-    pub(super) title: &'static str,
+    pub own: Option<&'static str>,
+    pub title: &'static str,
     /// One rule, for sentences.
-    pub(super) noun: &'static str,
-    pub(super) about: &'static str,
-    pub(super) fields: &'static [Field],
+    pub noun: &'static str,
+    pub about: &'static str,
+    pub fields: &'static [Field],
     /// The fields that most rules leave out.
-    pub(super) further: &'static [Field],
+    pub further: &'static [Field],
     /// Whether it has a connection test.
-    pub(super) has_address: bool,
+    pub has_address: bool,
     /// Whether there is at most one.
-    pub(super) is_single: bool,
+    pub is_single: bool,
 }
 
 const NAME: Field = field("name", Text, "Name (optional)", "");
@@ -83,7 +90,7 @@ const RULE: Kind = Kind {
     is_single: false,
 };
 
-pub(super) static KINDS: [Kind; 9] = [
+pub static KINDS: [Kind; 9] = [
     Kind {
         key: "gc.retention",
         own: Some("retention"),
@@ -269,7 +276,39 @@ pub(super) static KINDS: [Kind; 9] = [
 ];
 
 impl Kind {
-    pub(super) fn all_fields(&self) -> impl Iterator<Item = &'static Field> {
+    pub fn all_fields(&self) -> impl Iterator<Item = &'static Field> {
         self.fields.iter().chain(self.further)
+    }
+}
+
+/// A rule of `gc.retention`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RetentionRule {
+    /// The repositories to which it applies.
+    pub repositories: Pattern,
+    /// The number of most recently pushed tags that are kept.
+    pub keep_newest: usize,
+    /// Tags that were pushed within this time are kept.
+    pub keep_pushed_within_ms: Option<u64>,
+    /// Tags that were pulled within this time are kept.
+    pub keep_pulled_within_ms: Option<u64>,
+    /// Tags that are always kept.
+    pub keep_tags: Vec<Pattern>,
+    /// How long manifests without a tag are kept, if the rule says so. The largest number means for ever.
+    pub untagged_after_ms: Option<u64>,
+}
+
+impl From<&Retention> for RetentionRule {
+    fn from(Retention { repositories, keep }: &Retention) -> Self {
+        let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = keep;
+        let whole_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        Self {
+            repositories: repositories.clone(),
+            keep_newest: *newest,
+            keep_pushed_within_ms: pushed_within.map(whole_ms),
+            keep_pulled_within_ms: pulled_within.map(whole_ms),
+            keep_tags: tags.clone(),
+            untagged_after_ms: untagged_for.map(whole_ms),
+        }
     }
 }
