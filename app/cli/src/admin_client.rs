@@ -153,9 +153,8 @@ impl AdminClient {
     ) -> Result<Incoming, Failure> {
         let (method, path) = self.target(&request);
         let body = if method == Method::POST { encode(body)? } else { Bytes::new() };
-        let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
         let request = Request::builder().method(method).uri(path);
-        let request = request.header(header::CONTENT_TYPE, "application/json").body(body);
+        let request = request.header(header::CONTENT_TYPE, "application/json").body(full(body));
         Ok(self.exchange(request).await?.into_body())
     }
 
@@ -231,7 +230,7 @@ impl AdminClient {
             .method(method)
             .uri(path)
             .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::new(body).map_err(|never| match never {}).boxed_unsync())
+            .body(full(body))
             .map_err(|error| Failure::failed(error.to_string()))?;
         request.headers_mut().extend(self.headers.clone());
         request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
@@ -250,6 +249,10 @@ impl AdminClient {
             Err(unreachable(&self.place, &format!("no answer within {} s", ANSWER_TIME_MAX.as_secs())))
         })
     }
+}
+
+fn full(bytes: Bytes) -> Body {
+    Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
 }
 
 fn encode(request: &impl Serialize) -> Result<Bytes, Failure> {

@@ -42,4 +42,4 @@ pub use public::PublicBlobs;
 pub use remote::RemoteRegistry;
 pub use servers::Servers;
 pub use settings::{FRESH_FOR, Settings, UpstreamMetrics};
-pub use upstream::{CLUSTER, UpstreamRegistry};
+pub use upstream::{ACCEPTED_MANIFESTS, CLUSTER, UpstreamRegistry};

@@ -52,7 +52,7 @@ const PAGES_MAX: usize = 2_000;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The accepted types of manifests. Without them, old registries convert manifests to schema 1.
-const ACCEPTED: [&str; 4] =
+pub const ACCEPTED_MANIFESTS: [&str; 4] =
     [media_type::OCI_MANIFEST, media_type::OCI_INDEX, media_type::DOCKER_MANIFEST, media_type::DOCKER_LIST];
 
 pub(crate) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
@@ -297,7 +297,7 @@ impl UpstreamRegistry {
 }
 
 pub(crate) fn manifest_request<'a>(method: Method, repository: &'a str, rest: &'a str) -> Request<'a> {
-    let headers = ACCEPTED.map(|accepted| (header::ACCEPT, HeaderValue::from_static(accepted)));
+    let headers = ACCEPTED_MANIFESTS.map(|accepted| (header::ACCEPT, HeaderValue::from_static(accepted)));
     Request { method, repository, rest, headers: headers.into_iter().collect() }
 }
 

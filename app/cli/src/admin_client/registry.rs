@@ -1,4 +1,7 @@
-//! Uses the registry API of a node through its admin socket, which permits everything.
+//! The registry API of a node, on the connection of an [`AdminClient`].
+//!
+//! Copies use [`RemoteRegistry`](dockless_upstream::RemoteRegistry) instead. That client needs the digest and size of a
+//! blob before its upload, and its errors keep neither the node's message nor the status that decides the exit code.
 
 use std::ops::Range;
 use std::path::Path;
@@ -7,74 +10,62 @@ use bytes::Bytes;
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::descriptor::Descriptor;
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
-use dockless_oci::{Digest, Reference, RepositoryName, media_type};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::Manifest;
 use dockless_rest::operations as op;
 use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, link_file};
 use dockless_store::incoming_path;
-use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
+use dockless_upstream::ACCEPTED_MANIFESTS;
+use http::request::Builder;
+use http::{Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use serde::Deserialize;
 use tokio::sync::mpsc::Receiver;
 
-use super::{AdminClient, Body};
+use super::{AdminClient, full};
 
 /// The maximum size of a response without content.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// The accepted media types of manifests.
-const MANIFESTS: [&str; 5] = [
-    media_type::OCI_MANIFEST,
-    media_type::OCI_INDEX,
-    media_type::DOCKER_MANIFEST,
-    media_type::DOCKER_LIST,
-    "*/*",
-];
-
 /// The URL of an open upload.
 #[derive(Clone)]
 pub(crate) struct Upload(String);
-
-impl Upload {
-    /// The URL that finishes it.
-    fn with_digest(&self, digest: &Digest) -> String {
-        let and = if self.0.contains('?') { '&' } else { '?' };
-        format!("{}{and}digest={digest}", self.0)
-    }
-}
 
 #[derive(Deserialize)]
 struct Referrers {
     manifests: Vec<Descriptor>,
 }
 
-fn request(method: Method, path: &str) -> http::request::Builder {
-    Request::builder().method(method).uri(path)
-}
-
-fn empty() -> Body {
-    Empty::new().map_err(|never| match never {}).boxed_unsync()
-}
-
-fn full(bytes: Bytes) -> Body {
-    Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
-}
-
 impl AdminClient {
+    /// Sends a request without a body.
+    async fn call(&mut self, request: Builder) -> Result<Response<Incoming>, Failure> {
+        self.exchange(request.body(full(Bytes::new()))).await
+    }
+
+    /// Sends a `POST` or `PUT`, which states its length even if that is 0.
+    async fn write(&mut self, request: Builder, bytes: Bytes) -> Result<Response<Incoming>, Failure> {
+        self.exchange(request.header(header::CONTENT_LENGTH, bytes.len()).body(full(bytes))).await
+    }
+
+    /// Reads a response without content to its end, so that the next request can follow.
+    async fn drain(&self, answer: Response<Incoming>) -> Result<(), Failure> {
+        self.whole(answer.into_body(), 0).await.map(drop)
+    }
+
     /// A manifest; `None` if the node does not have it.
     pub(crate) async fn manifest(
         &mut self,
         repository: &RepositoryName,
         reference: &str,
     ) -> Result<Option<Manifest>, Failure> {
-        let ask = request(Method::GET, &format!("/v2/{repository}/manifests/{reference}"));
-        let (head, body) =
-            match self.exchange(ask.header(header::ACCEPT, MANIFESTS.join(", ")).body(empty())).await {
-                Err(failure) if failure.exit == Exit::NotFound => return Ok(None),
-                answer => answer?.into_parts(),
-            };
+        let accepted = ACCEPTED_MANIFESTS.join(", ") + ", */*";
+        let get = Request::get(format!("/v2/{repository}/manifests/{reference}"));
+        let (head, body) = match self.call(get.header(header::ACCEPT, accepted)).await {
+            Err(failure) if failure.exit == Exit::NotFound => return Ok(None),
+            answer => answer?.into_parts(),
+        };
         let bytes = self.whole(body, MANIFEST_BYTES_MAX).await?;
         let media_type = head.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let digest =
@@ -92,9 +83,7 @@ impl AdminClient {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Vec<Descriptor>, Failure> {
-        let answer = self
-            .exchange(request(Method::GET, &format!("/v2/{repository}/referrers/{digest}")).body(empty()))
-            .await?;
+        let answer = self.call(Request::get(format!("/v2/{repository}/referrers/{digest}"))).await?;
         let bytes = self.whole(answer.into_body(), 2 * MANIFEST_BYTES_MAX).await?;
         let read: Referrers =
             serde_json::from_slice(&bytes).map_err(|error| Failure::failed(error.to_string()))?;
@@ -107,8 +96,7 @@ impl AdminClient {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Incoming, Failure> {
-        let ask = request(Method::GET, &format!("/v2/{repository}/blobs/{digest}")).body(empty());
-        Ok(self.exchange(ask).await?.into_body())
+        Ok(self.call(Request::get(format!("/v2/{repository}/blobs/{digest}"))).await?.into_body())
     }
 
     /// Whether a repository has a blob.
@@ -117,10 +105,7 @@ impl AdminClient {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<bool, Failure> {
-        match self
-            .exchange(request(Method::HEAD, &format!("/v2/{repository}/blobs/{digest}")).body(empty()))
-            .await
-        {
+        match self.call(Request::head(format!("/v2/{repository}/blobs/{digest}"))).await {
             Err(failure) if failure.exit == Exit::NotFound => Ok(false),
             answer => answer.map(|_| true),
         }
@@ -135,9 +120,9 @@ impl AdminClient {
     ) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
         for range in ranges.iter().filter(|range| !range.is_empty()) {
-            let ask = request(Method::GET, &format!("/v2/{repository}/blobs/{digest}"))
+            let get = Request::get(format!("/v2/{repository}/blobs/{digest}"))
                 .header(header::RANGE, format!("bytes={}-{}", range.start, range.end - 1));
-            let body = self.exchange(ask.body(empty())).await?.into_body();
+            let body = self.call(get).await?.into_body();
             bytes.extend_from_slice(&self.whole(body, (range.end - range.start) as usize).await?);
         }
         Ok(bytes)
@@ -150,11 +135,9 @@ impl AdminClient {
         digest: &Digest,
     ) -> Result<Option<Upload>, Failure> {
         let path = format!("/v2/{repository}/blobs/uploads/?mount={digest}");
-        let answer = self
-            .exchange(request(Method::POST, &path).header(header::CONTENT_LENGTH, 0).body(empty()))
-            .await?;
+        let answer = self.write(Request::post(path), Bytes::new()).await?;
         if answer.status() == StatusCode::CREATED {
-            self.whole(answer.into_body(), 0).await?;
+            self.drain(answer).await?;
             return Ok(None);
         }
         self.next_location(answer).await.map(Some)
@@ -162,8 +145,8 @@ impl AdminClient {
 
     /// Starts an upload.
     pub(crate) async fn begin_upload(&mut self, repository: &RepositoryName) -> Result<Upload, Failure> {
-        let post = request(Method::POST, &format!("/v2/{repository}/blobs/uploads/"));
-        let answer = self.exchange(post.header(header::CONTENT_LENGTH, 0).body(empty())).await?;
+        let post = Request::post(format!("/v2/{repository}/blobs/uploads/"));
+        let answer = self.write(post, Bytes::new()).await?;
         self.next_location(answer).await
     }
 
@@ -176,17 +159,17 @@ impl AdminClient {
         let frames = futures_util::stream::poll_fn(move |context| {
             pieces.poll_recv(context).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
         });
-        let patch =
-            request(Method::PATCH, &upload.0).header(header::CONTENT_TYPE, "application/octet-stream");
+        let patch = Request::patch(&upload.0).header(header::CONTENT_TYPE, "application/octet-stream");
         let answer = self.exchange(patch.body(StreamBody::new(frames).boxed_unsync())).await?;
         self.next_location(answer).await
     }
 
     /// Finishes an upload that has all its bytes.
     pub(crate) async fn finish_upload(&mut self, upload: &Upload, digest: &Digest) -> Result<(), Failure> {
-        let put = request(Method::PUT, &upload.with_digest(digest)).header(header::CONTENT_LENGTH, 0);
-        let answer = self.exchange(put.body(empty())).await?;
-        self.whole(answer.into_body(), 0).await.map(drop)
+        let separator = if upload.0.contains('?') { '&' } else { '?' };
+        let put = Request::put(format!("{}{separator}digest={digest}", upload.0));
+        let answer = self.write(put, Bytes::new()).await?;
+        self.drain(answer).await
     }
 
     /// Deletes `blobs/DIGEST` or `manifests/DIGEST`.
@@ -195,9 +178,8 @@ impl AdminClient {
         repository: &RepositoryName,
         path: &str,
     ) -> Result<(), Failure> {
-        let answer =
-            self.exchange(request(Method::DELETE, &format!("/v2/{repository}/{path}")).body(empty())).await?;
-        self.whole(answer.into_body(), 0).await.map(drop)
+        let answer = self.call(Request::delete(format!("/v2/{repository}/{path}"))).await?;
+        self.drain(answer).await
     }
 
     /// The URL at which an upload continues.
@@ -206,7 +188,7 @@ impl AdminClient {
         let location = location
             .ok_or_else(|| Failure::failed("the node did not return a URL for the upload"))?
             .to_owned();
-        self.whole(answer.into_body(), 0).await?;
+        self.drain(answer).await?;
         Ok(Upload(location))
     }
 
@@ -217,15 +199,14 @@ impl AdminClient {
         bytes: Bytes,
     ) -> Result<(), Failure> {
         let path = format!("/v2/{repository}/blobs/uploads/?digest={}", Digest::sha256(&bytes));
-        let post = request(Method::POST, &path).header(header::CONTENT_LENGTH, bytes.len());
-        let answer = self.exchange(post.body(full(bytes))).await?;
-        self.whole(answer.into_body(), 0).await.map(drop)
+        let answer = self.write(Request::post(path), bytes).await?;
+        self.drain(answer).await
     }
 
     /// Cancels an upload.
     pub(crate) async fn cancel(&mut self, Upload(location): Upload) -> Result<(), Failure> {
-        let answer = self.exchange(request(Method::DELETE, &location).body(empty())).await?;
-        self.whole(answer.into_body(), 0).await.map(drop)
+        let answer = self.call(Request::delete(location)).await?;
+        self.drain(answer).await
     }
 
     /// Adds a file as a blob without copying it, by a hard link from the data directory `data`. Returns whether that
@@ -242,7 +223,7 @@ impl AdminClient {
             return false;
         }
         let path = format!("/admin/v1{}", op::AdoptBlob::at(repository, digest));
-        let taken = match self.exchange(request(Method::POST, &path).body(empty())).await {
+        let taken = match self.call(Request::post(path)).await {
             Ok(answer) => self.whole(answer.into_body(), ANSWER_BYTES_MAX).await.is_ok(),
             Err(_) => false,
         };
@@ -261,11 +242,8 @@ impl AdminClient {
         media_type: &str,
         bytes: Bytes,
     ) -> Result<(), Failure> {
-        let put = request(Method::PUT, &format!("/v2/{repository}/manifests/{reference}"))
-            .header(header::CONTENT_TYPE, media_type)
-            .header(header::CONTENT_LENGTH, bytes.len())
-            .body(full(bytes));
-        let answer = self.exchange(put).await?;
-        self.whole(answer.into_body(), 0).await.map(drop)
+        let put = Request::put(format!("/v2/{repository}/manifests/{reference}"));
+        let answer = self.write(put.header(header::CONTENT_TYPE, media_type), bytes).await?;
+        self.drain(answer).await
     }
 }
