@@ -13,7 +13,7 @@ use dockless_oci::RepositoryName;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
 use dockless_runtime::metric::{Family, Gauge};
-use dockless_runtime::{BoxFuture, CacheEntry, Evictable, async_trait};
+use dockless_runtime::{CacheEntry, Evictable, async_trait};
 use dockless_store::{StoreError, UploadId, UploadStatus, UploadWriter};
 use parking_lot::Mutex;
 
@@ -407,23 +407,21 @@ impl Quotas {
 }
 
 /// Abandoned uploads are also cancelled when the disk is full.
+#[async_trait]
 impl Evictable for Quotas {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
-        Box::pin(async move {
-            let entry = |UploadStatus { id, offset: bytes, touched_ms: used_ms, .. }| {
-                let this = self.clone();
-                let evict = Box::pin(async move {
-                    // Check again: the upload may have been resumed since it was listed.
-                    let upload = Vec::from_iter(this.local.blobs.upload(&id).await);
-                    let is_abandoned = !this.local.open_uploads.abandoned(upload).is_empty();
-                    if is_abandoned && this.discard(&id).await.is_ok() { bytes } else { 0 }
-                });
-                CacheEntry { used_ms, bytes, evict }
-            };
-            let abandoned =
-                self.local.open_uploads.abandoned(self.local.blobs.uploads().await.unwrap_or_default());
-            abandoned.into_iter().filter(|upload| upload.offset > 0).map(entry).collect()
-        })
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
+        let entry = |UploadStatus { id, offset, touched_ms, .. }| {
+            let this = self.clone();
+            CacheEntry::new(touched_ms, offset, async move {
+                // Check again: the upload may have been resumed since it was listed.
+                let upload = Vec::from_iter(this.local.blobs.upload(&id).await);
+                let is_abandoned = !this.local.open_uploads.abandoned(upload).is_empty();
+                is_abandoned && this.discard(&id).await.is_ok()
+            })
+        };
+        let uploads = self.local.blobs.uploads().await.unwrap_or_default();
+        let abandoned = self.local.open_uploads.abandoned(uploads);
+        abandoned.into_iter().filter(|upload| upload.offset > 0).map(entry).collect()
     }
 }
 

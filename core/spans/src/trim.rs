@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::remove_tree;
-use dockless_runtime::{BoxFuture, CacheEntry, Disk, Evictable};
+use dockless_runtime::{CacheEntry, Disk, Evictable, async_trait};
 
 use crate::cache::CacheState;
 use crate::error::SpanError;
@@ -130,20 +130,16 @@ impl Layers {
     }
 }
 
+#[async_trait]
 impl Evictable for Layers {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
-        Box::pin(async move {
-            // Ignore an error: a failure of the disk is already logged.
-            let layers = self.list().await.unwrap_or_default();
-            let entry = |ListedLayer { used_ns, record, directory }| {
-                let bytes = record.bytes;
-                let this = self.clone();
-                let evict =
-                    Box::pin(async move { if this.evict(directory, used_ns).await { bytes } else { 0 } });
-                CacheEntry { used_ms: u64::try_from(used_ns / 1_000_000).unwrap_or(0), bytes, evict }
-            };
-            layers.into_iter().filter(|layer| !self.is_in_use(&layer.directory)).map(entry).collect()
-        })
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
+        // Ignore an error: a failure of the disk is already logged.
+        let layers = self.list().await.unwrap_or_default();
+        let entry = |ListedLayer { used_ns, record, directory }| {
+            let used_ms = u64::try_from(used_ns / 1_000_000).unwrap_or(0);
+            CacheEntry::new(used_ms, record.bytes, self.clone().evict(directory, used_ns))
+        };
+        layers.into_iter().filter(|layer| !self.is_in_use(&layer.directory)).map(entry).collect()
     }
 }
 

@@ -17,7 +17,7 @@ use dockless_fetch::SourceError;
 use dockless_oci::Digest;
 use dockless_runtime::disk::remove_tree;
 use dockless_runtime::metric::Gauge;
-use dockless_runtime::{BoxFuture, CacheEntry, Evictable, Runtime, TaskLost, async_trait};
+use dockless_runtime::{CacheEntry, Evictable, Runtime, TaskLost, async_trait};
 use dockless_store::{Blob, BlobRead, BlobStore as _, FilesystemStore, Settings, StoreError};
 use index::{SpoolIndex, SpooledBlob, USES_PER_MS};
 use parking_lot::{Mutex, MutexGuard};
@@ -212,17 +212,17 @@ impl Inner {
         Ok(reservation)
     }
 
-    /// Removes a blob unless it was used after `used`; returns the freed bytes.
-    async fn evict(self: Arc<Self>, digest: Digest, used: u64) -> u64 {
-        let (Some(store), _changing) = (self.store.get(), self.changes.lock().await) else { return 0 };
-        let Some(size) = self.index().take_if_unused(&digest, used) else { return 0 };
+    /// Removes a blob unless it was used after `used`; returns whether it did.
+    async fn evict(self: Arc<Self>, digest: Digest, used: u64) -> bool {
+        let (Some(store), _changing) = (self.store.get(), self.changes.lock().await) else { return false };
+        let Some(size) = self.index().take_if_unused(&digest, used) else { return false };
         if store.remove(&digest).await.is_err() {
             self.index().put_back(digest, size);
-            return 0;
+            return false;
         }
         self.index().bytes -= size;
         self.show();
-        size
+        true
     }
 
     /// Runs `work` to its end even if the caller is cancelled.
@@ -257,23 +257,19 @@ impl Inner {
     }
 }
 
+#[async_trait]
 impl Evictable for Inner {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
-        Box::pin(async move {
-            let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
-            let exists =
-                self.runtime.blocking("look for a spool", move || disk.stat(&directory).is_ok()).await;
-            if exists != Ok(true) || self.store().await.is_err() {
-                return Vec::new();
-            }
-            let entry = |(used, digest, bytes): (u64, Digest, u64)| CacheEntry {
-                used_ms: used / USES_PER_MS,
-                bytes,
-                evict: Box::pin(self.clone().evict(digest, used)),
-            };
-            let unused = self.index().unused();
-            unused.into_iter().map(entry).collect()
-        })
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
+        let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
+        let exists = self.runtime.blocking("look for a spool", move || disk.stat(&directory).is_ok()).await;
+        if exists != Ok(true) || self.store().await.is_err() {
+            return Vec::new();
+        }
+        let entry = |(used, digest, bytes)| {
+            CacheEntry::new(used / USES_PER_MS, bytes, self.clone().evict(digest, used))
+        };
+        let unused = self.index().unused();
+        unused.into_iter().map(entry).collect()
     }
 }
 

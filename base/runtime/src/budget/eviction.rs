@@ -5,10 +5,11 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _};
 use tokio::sync::oneshot;
 
 use super::{Allocation, DiskBudget, Priority};
+use crate::async_trait;
 use crate::clock::timeout;
 use crate::runtime::Runtime;
 
@@ -29,9 +30,10 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// A cache on the disk.
+#[async_trait]
 pub trait Evictable: Send + Sync {
     /// The entries that nothing needs now.
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>>;
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry>;
 }
 
 /// Something that can be deleted, because it can be fetched or made again.
@@ -43,6 +45,14 @@ pub struct CacheEntry {
     /// Deletes its files unless it was used since it was listed, and returns the freed bytes. It must not allocate, nor
     /// wait for somebody who does.
     pub evict: BoxFuture<'static, u64>,
+}
+
+impl CacheEntry {
+    /// An entry that frees all its `bytes` or none. `remove` returns whether it has deleted the entry.
+    pub fn new(used_ms: u64, bytes: u64, remove: impl Future<Output = bool> + Send + 'static) -> Self {
+        let evict = Box::pin(remove.map(move |is_removed| if is_removed { bytes } else { 0 }));
+        Self { used_ms, bytes, evict }
+    }
 }
 
 /// The entries of all caches.

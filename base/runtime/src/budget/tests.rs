@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::*;
-use crate::BoxFuture;
+use crate::async_trait;
 use crate::disk::{OpenMode, write_all_at};
 use crate::simulation::Simulation;
 
@@ -42,16 +42,23 @@ impl Files {
     }
 }
 
+#[async_trait]
 impl Evictable for Files {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
         let entry = |used_ms: &u64| {
             let (disk, path) = (self.0.disk.clone(), PathBuf::from(format!("/{used_ms}")));
             let bytes = disk.stat(&path).ok()?.size;
-            let evict = Box::pin(async move { disk.remove(&path).map_or(0, |()| bytes) });
-            Some(CacheEntry { used_ms: *used_ms, bytes, evict })
+            Some(CacheEntry::new(*used_ms, bytes, async move { disk.remove(&path).is_ok() }))
         };
-        Box::pin(std::future::ready(self.1.iter().filter_map(entry).collect()))
+        self.1.iter().filter_map(entry).collect()
     }
+}
+
+#[test]
+fn an_entry_frees_its_bytes_only_if_it_is_removed() {
+    let simulation = Simulation::new(1);
+    let freed = |is_removed| simulation.block_on(CacheEntry::new(1, MIB, async move { is_removed }).evict);
+    assert_eq!([freed(true), freed(false)], [MIB, 0]);
 }
 
 #[test]

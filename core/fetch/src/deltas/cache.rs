@@ -12,7 +12,7 @@ use dockless_local::LocalStorage;
 use dockless_oci::Digest;
 use dockless_runtime::disk::{read_exact_at, write_all_at};
 use dockless_runtime::{
-    BoxFuture, CacheEntry, Disk, DiskFile, Evictable, OpenMode, Priority, Runtime, Shutdown,
+    CacheEntry, Disk, DiskFile, Evictable, OpenMode, Priority, Runtime, Shutdown, async_trait,
 };
 
 use super::{DELTA_WINDOWS_MAX, Pair, RESPONSE_BYTES};
@@ -256,16 +256,14 @@ impl Drop for DeltaWriter {
     }
 }
 
+#[async_trait]
 impl Evictable for DeltaCache {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
-        Box::pin(async move {
-            let entry = |CacheFile { path, written_ms, bytes }| {
-                let cache = self.clone();
-                let evict = Box::pin(async move { if cache.remove(path).await { bytes } else { 0 } });
-                CacheEntry { used_ms: written_ms, bytes, evict }
-            };
-            self.list().await.into_iter().filter(CacheFile::is_complete).map(entry).collect()
-        })
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
+        let entry = |CacheFile { path, written_ms, bytes }| {
+            let cache = self.clone();
+            CacheEntry::new(written_ms, bytes, async move { cache.remove(path).await })
+        };
+        self.list().await.into_iter().filter(CacheFile::is_complete).map(entry).collect()
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use dockless_meta::{BinContent, BinEntry, BinScope, Command, Keeper, Unused, UnusedCause, View};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{BoxFuture, CacheEntry, Evictable};
+use dockless_runtime::{BoxFuture, CacheEntry, Evictable, async_trait};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -440,27 +440,26 @@ fn parts_of(
     Ok(found)
 }
 
+#[async_trait]
 impl Evictable for LocalBin {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
-        Box::pin(async move {
-            if !self.local.blobs.is_on_disk() || self.local.settings.read_only {
-                return Vec::new();
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
+        if !self.local.blobs.is_on_disk() || self.local.settings.read_only {
+            return Vec::new();
+        }
+        let this = self.clone();
+        let listed = self.local.runtime.blocking("list the bin", move || this.sizes()).await;
+        let sizes = listed.map_err(Error::from).flatten().unwrap_or_else(|error| {
+            tracing::warn!(%error, "listing the bin failed; nothing is evicted from it");
+            BTreeMap::new()
+        });
+        let mut found = Vec::new();
+        for (repository, BinSize { latest_ms, bytes }) in sizes {
+            if bytes > 0 {
+                let this = self.clone();
+                let evict = async move { Box::pin(this.evict(&repository)).await };
+                found.push(entry(AFTER_CACHES_MS.saturating_add(latest_ms), bytes, evict));
             }
-            let this = self.clone();
-            let listed = self.local.runtime.blocking("list the bin", move || this.sizes()).await;
-            let sizes = listed.map_err(Error::from).flatten().unwrap_or_else(|error| {
-                tracing::warn!(%error, "listing the bin failed; nothing is evicted from it");
-                BTreeMap::new()
-            });
-            let mut found = Vec::new();
-            for (repository, BinSize { latest_ms, bytes }) in sizes {
-                if bytes > 0 {
-                    let this = self.clone();
-                    let evict = async move { Box::pin(this.evict(&repository)).await };
-                    found.push(entry(AFTER_CACHES_MS.saturating_add(latest_ms), bytes, evict));
-                }
-            }
-            found
-        })
+        }
+        found
     }
 }

@@ -409,18 +409,15 @@ impl Evictor {
     }
 }
 
+#[async_trait]
 impl Evictable for Evictor {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
-        Box::pin(async move {
-            if !self.local.blobs.is_on_disk() {
-                return Vec::new();
-            }
-            let listed = self.list().await;
-            listed
-                .inspect_err(
-                    |error| tracing::warn!(%error, "listing the cached images failed; none is evicted"),
-                )
-                .unwrap_or_default()
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
+        if !self.local.blobs.is_on_disk() {
+            return Vec::new();
+        }
+        self.list().await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "listing the cached images failed; none is evicted");
+            Vec::new()
         })
     }
 }

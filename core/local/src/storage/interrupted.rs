@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{BoxFuture, CacheEntry, Evictable, Runtime};
+use dockless_runtime::{CacheEntry, Evictable, Runtime, async_trait};
 use dockless_store::{BlobStore, StoreError, UploadId, UploadStatus};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
@@ -107,22 +107,18 @@ impl InterruptedDownloads {
     }
 }
 
+#[async_trait]
 impl Evictable for InterruptedDownloads {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
-        Box::pin(async move {
-            let entry = |((repository, digest), upload): (&Key, &UploadStatus)| {
-                let this = self.clone();
-                let repository = repository.clone();
-                let digest = digest.clone();
-                let bytes = upload.offset;
-                let evict = Box::pin(async move {
-                    let Some(id) = this.take(&repository, &digest).await else { return 0 };
-                    this.delete(&id).await;
-                    bytes
-                });
-                CacheEntry { used_ms: upload.touched_ms, bytes, evict }
-            };
-            self.kept().await.iter().map(entry).collect()
-        })
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
+        let entry = |(key, upload): (&Key, &UploadStatus)| {
+            let this = self.clone();
+            let (repository, digest) = key.clone();
+            CacheEntry::new(upload.touched_ms, upload.offset, async move {
+                let Some(id) = this.take(&repository, &digest).await else { return false };
+                this.delete(&id).await;
+                true
+            })
+        };
+        self.kept().await.iter().map(entry).collect()
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::Digest;
-use dockless_runtime::{BoxFuture, CacheEntry, Clock, Evictable, Runtime};
+use dockless_runtime::{CacheEntry, Clock, Evictable, Runtime, async_trait};
 use dockless_store::Blob;
 use parking_lot::Mutex;
 
@@ -52,12 +52,12 @@ impl PushedFiles {
         self.files.lock().iter().find(|file| file.digest == *digest).map(|file| file.blob.clone())
     }
 
-    /// Closes a file; returns its size, or 0.
-    pub fn close(&self, digest: &Digest) -> u64 {
+    /// Closes a file; returns whether it was open.
+    pub fn close(&self, digest: &Digest) -> bool {
         let mut files = self.files.lock();
         let file = files.iter().position(|file| file.digest == *digest).and_then(|at| files.remove(at));
         drop(files);
-        file.map_or(0, |file| file.blob.size)
+        file.is_some()
     }
 
     pub fn close_expired(&self) {
@@ -70,19 +70,15 @@ impl PushedFiles {
     }
 }
 
+#[async_trait]
 impl Evictable for PushedFiles {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
         let entry = |file: &PushedFile| {
             let this = self.clone();
             let digest = file.digest.clone();
             // Evicted before all other caches, because a file saves only one download.
-            CacheEntry {
-                used_ms: 0,
-                bytes: file.blob.size,
-                evict: Box::pin(async move { this.close(&digest) }),
-            }
+            CacheEntry::new(0, file.blob.size, async move { this.close(&digest) })
         };
-        let entries: Vec<_> = self.files.lock().iter().map(entry).collect();
-        Box::pin(std::future::ready(entries))
+        self.files.lock().iter().map(entry).collect()
     }
 }

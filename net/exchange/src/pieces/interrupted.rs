@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::Digest;
-use dockless_runtime::{BoxFuture, CacheEntry, Evictable, timeout};
+use dockless_runtime::{CacheEntry, Evictable, async_trait, timeout};
 
 use super::Pieces;
 
@@ -14,10 +14,10 @@ const OPENED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Pieces {
     /// Deletes the file of a blob unless an exchange uses it; returns whether it did.
-    async fn evict(&self, digest: &Digest) -> bool {
+    async fn evict(self: Arc<Self>, digest: Digest) -> bool {
         let runtime = &self.peers.runtime;
         let opening = timeout(&*runtime.clock, OPENED_WITHIN, self.opening.lock()).await;
-        if opening.is_err() || self.find(digest).is_some() {
+        if opening.is_err() || self.find(&digest).is_some() {
             return false;
         }
         let disk = runtime.disk.clone();
@@ -26,29 +26,26 @@ impl Pieces {
     }
 }
 
+#[async_trait]
 impl Evictable for Pieces {
-    fn entries(self: Arc<Self>) -> BoxFuture<'static, Vec<CacheEntry>> {
+    async fn entries(self: Arc<Self>) -> Vec<CacheEntry> {
         let runtime = self.peers.runtime.clone();
         let list = move || -> io::Result<Vec<CacheEntry>> {
             let disk = &self.peers.runtime.disk;
             let mut entries = Vec::new();
             for file in disk.list(&self.directory)? {
                 let path = self.directory.join(&file.name);
-                let this = self.clone();
                 if let Ok(digest) = Digest::parse(&format!("sha256:{}", file.name.display()))
                     && self.find(&digest).is_none()
                     && let (Ok(stat), Ok(bytes)) = (disk.stat(&path), disk.used_bytes(&path))
                 {
                     let used_ms = u64::try_from(stat.changed_ns / 1_000_000).unwrap_or(0);
-                    let evict = Box::pin(async move { if this.evict(&digest).await { bytes } else { 0 } });
-                    entries.push(CacheEntry { used_ms, bytes, evict });
+                    entries.push(CacheEntry::new(used_ms, bytes, self.clone().evict(digest)));
                 }
             }
             Ok(entries)
         };
         // The directory does not exist before the first download.
-        Box::pin(async move {
-            runtime.blocking("list pieces", list).await.ok().and_then(Result::ok).unwrap_or_default()
-        })
+        runtime.blocking("list pieces", list).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 }
