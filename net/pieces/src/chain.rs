@@ -244,7 +244,9 @@ enum Phase {
 enum Queueing<P> {
     /// The node asks for a ticket after this time.
     Due(Duration),
-    /// The node asked, and got no ticket.
+    /// The first request brought no ticket, so the node asks once more while it pulls.
+    Missed,
+    /// The node has no ticket, and asks for none in this pull.
     Without,
     Held(Ticket<P>),
     /// The node keeps this ticket until it gets a new one for the last place.
@@ -255,7 +257,7 @@ impl<P> Queueing<P> {
     fn ticket(&self) -> Option<&Ticket<P>> {
         match self {
             Self::Held(ticket) | Self::Moving(ticket) => Some(ticket),
-            Self::Due(_) | Self::Without => None,
+            Self::Due(_) | Self::Missed | Self::Without => None,
         }
     }
 
@@ -363,7 +365,13 @@ impl<P: Copy + Ord> Chain<P> {
     /// Whether the caller should ask for another ticket, and connect to its nodes.
     #[must_use]
     pub fn wants_last_place(&self) -> bool {
-        matches!(self.queueing, Queueing::Moving(_))
+        matches!(self.queueing, Queueing::Moving(_) | Queueing::Missed)
+    }
+
+    /// Records that the first request for a ticket has failed. The node wants to ask again: outside the chain, it
+    /// would take half of the holder's uplink from all other nodes.
+    pub fn on_missed_ticket(&mut self) {
+        self.queueing = Queueing::Missed;
     }
 
     /// Records the ticket from the queue; `None` if the request brought none.

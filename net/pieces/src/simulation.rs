@@ -74,6 +74,8 @@ struct Network {
     /// When nodes join; all others are there from the beginning.
     joins: Vec<(f64, usize)>,
     faults: Vec<(f64, usize, Fault)>,
+    /// The node whose first request for a ticket fails.
+    misses_ticket: Option<usize>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -248,6 +250,7 @@ impl Network {
             leaves,
             joins,
             faults: Vec::new(),
+            misses_ticket: None,
         }
     }
 
@@ -470,7 +473,12 @@ impl Run {
             Event::Ticket(node) => {
                 let now = self.clock();
                 self.nodes[node].awaits_ticket = false;
-                self.nodes[node].chain.on_ticket(now, self.queue.issue(now, node));
+                let chain = &mut self.nodes[node].chain;
+                if self.network.misses_ticket == Some(node) && chain.first_ticket_due().is_some() {
+                    chain.on_missed_ticket();
+                } else {
+                    chain.on_ticket(now, self.queue.issue(now, node));
+                }
                 self.connect(node);
                 self.pull(node);
                 self.update_chain(node);
@@ -966,6 +974,7 @@ fn slow_late_and_lost_nodes_do_not_hold_up_a_chain() {
     for (network, time_max) in [
         (Network { rates, ..equal.clone() }, 1.3),
         (Network { joins, ..equal.clone() }, 1.8),
+        (Network { misses_ticket: Some(5), ..equal.clone() }, 1.2),
         (Network { leaves, ..equal }, 1.2),
     ] {
         let time = slowest_fast_node(&network, 0);

@@ -60,7 +60,11 @@ impl Pieces {
         }
         *self.ticketing.queue.lock() = keeper.map(|keeper| (keeper, repository.clone()));
         tracing::debug!(%repository, ?ticket, "asked for a place in the chain of a rollout");
-        self.chain.lock().on_ticket(clock.monotonic(), ticket);
+        if keeper.is_some() && ticket.is_none() {
+            self.chain.lock().on_missed_ticket();
+        } else {
+            self.chain.lock().on_ticket(clock.monotonic(), ticket);
+        }
         self.update_chain();
     }
 
@@ -81,6 +85,11 @@ impl Pieces {
             }
             drop(asking);
         });
+    }
+
+    /// Whether this node has predecessors in a chain, or is waiting for a ticket.
+    pub(super) fn is_queued(&self) -> bool {
+        self.ticketing.asking.try_lock().is_err() || !self.chain.lock().predecessors().is_empty()
     }
 
     /// The member before this one in the latest chain.

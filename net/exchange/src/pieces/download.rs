@@ -317,9 +317,12 @@ impl PieceDownload {
                 return false;
             }
             // Do not ask all members too early. Before the first bytes, they are busy with other receivers or have no
-            // pieces yet. While other blobs arrive, this blob probably waits for its turn.
+            // pieces yet. While other blobs arrive, this blob probably waits for its turn. In a chain, one pause reaches
+            // every later node, and their requests would crowd out the chain on all links.
             let has_begun = before > self.began.1;
-            if has_begun && !others_arrive || waited > TURN_WITHIN / 3 {
+            let is_in_chain = self.blob.review(|exchange| exchange.is_following());
+            let has_stalled = has_begun && !others_arrive && !is_in_chain;
+            if has_stalled || waited > TURN_WITHIN / 3 {
                 self.blob.ask_all();
             }
             // Members that had no pieces before may have some now.
@@ -354,7 +357,7 @@ impl ArrivingFile for PieceDownload {
         let mut senders = self.blob.review(|exchange| exchange.shared_senders());
         // In a chain, count all connected members of the zone: most nodes of a long chain are not neighbours, yet the
         // link of each is saturated.
-        if !self.pieces.chain.lock().predecessors().is_empty() {
+        if self.pieces.is_queued() {
             senders.extend(
                 peers.connected().iter().filter(|member| peers.is_near(member)).map(|member| member.node),
             );

@@ -286,7 +286,8 @@ impl<P: Copy + Ord> Exchange<P> {
     }
 
     /// Whether only the parent is asked.
-    pub(super) fn is_following(&self) -> bool {
+    #[must_use]
+    pub fn is_following(&self) -> bool {
         self.supply != Supply::Chosen && !self.asks_all
     }
 
