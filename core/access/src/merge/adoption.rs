@@ -57,15 +57,16 @@ impl Table {
                 Some((kind, name)) => accounts.push((name, Account::read(kind, key, text)?)),
                 // Take the node's rule order only if it was never a member. Its rules are then separate from the
                 // swarm's, and the two lists have no order between them.
-                None if key.starts_with(RULE_ORDER) => {
-                    if !was_member {
+                None => {
+                    let is_taken = if key.starts_with(RULE_ORDER) {
+                        !was_member
+                    } else {
+                        self.takes_row(key, text, &mut findings)
+                    };
+                    if is_taken {
                         others.push((key.clone(), Some(text.clone())));
                     }
                 }
-                None if self.takes_row(key, text, &mut findings) => {
-                    others.push((key.clone(), Some(text.clone())))
-                }
-                None => {}
             }
         }
 
