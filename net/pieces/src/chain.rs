@@ -336,7 +336,7 @@ impl<P: Copy + Ord> Chain<P> {
     /// more chance at the end, where it delays few others. Otherwise it steps aside.
     pub fn on_skip(&mut self, skipped: Place) {
         let is_own_place = self.role().place().is_some_and(|place| place.is_at(skipped));
-        if !is_own_place || self.wants_last_place() {
+        if !is_own_place || matches!(self.queueing, Queueing::Moving(_)) {
             return;
         }
         let has_ticket = self.queueing.move_to_end();

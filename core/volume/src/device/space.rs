@@ -50,7 +50,7 @@ impl OpenVolume {
             Ok(allocation) => return Ok(allocation),
             Err(refusal) => refusal,
         };
-        // An overwrite is always allowed. A write that grows the volume must fit into the grace.
+        // An overwrite needs no grace. A write that grows the volume must fit into the grace.
         let take_grace = |grace: u64| grace.checked_sub(bytes / 2);
         let is_overwrite = self.has_chunks_of(blocks).await?;
         if !is_overwrite

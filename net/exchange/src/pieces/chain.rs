@@ -47,6 +47,10 @@ impl Ticketing {
 impl Pieces {
     /// Takes a place in the chain if this is the first blob of a pull.
     pub(super) async fn take_first_ticket(&self, repository: &RepositoryName) {
+        // Check before the lock too, so that a blob does not wait for a later request of this pull.
+        if self.chain.lock().first_ticket_due().is_none() {
+            return;
+        }
         let _asking = self.ticketing.asking.lock().await;
         let Some(delay) = self.chain.lock().first_ticket_due() else { return };
         let clock = &self.peers.runtime.clock;
@@ -89,7 +93,10 @@ impl Pieces {
 
     /// Whether this node has predecessors in a chain, or is waiting for a ticket.
     pub(super) fn is_queued(&self) -> bool {
-        self.ticketing.asking.try_lock().is_err() || !self.chain.lock().predecessors().is_empty()
+        let chain = self.chain.lock();
+        !chain.predecessors().is_empty()
+            || chain.wants_last_place()
+            || self.ticketing.asking.try_lock().is_err()
     }
 
     /// The member before this one in the latest chain.

@@ -317,11 +317,12 @@ impl PieceDownload {
                 return false;
             }
             // Do not ask all members too early. Before the first bytes, they are busy with other receivers or have no
-            // pieces yet. While other blobs arrive, this blob probably waits for its turn. In a chain, one pause reaches
-            // every later node, and their requests would crowd out the chain on all links.
+            // pieces yet. While other blobs arrive, this blob probably waits for its turn. In a chain, a short pause
+            // reaches every later node, and their requests would crowd out the chain on all links.
             let has_begun = before > self.began.1;
-            let is_in_chain = self.blob.review(|exchange| exchange.is_following());
-            let has_stalled = has_begun && !others_arrive && !is_in_chain;
+            let awaits_parent =
+                waited < PROGRESS_WITHIN && self.blob.review(|exchange| exchange.is_following());
+            let has_stalled = has_begun && !others_arrive && !awaits_parent;
             if has_stalled || waited > TURN_WITHIN / 3 {
                 self.blob.ask_all();
             }
