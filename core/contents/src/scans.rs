@@ -1,5 +1,5 @@
-//! The results of scans. They are referrers of their images, so they are replicated, backed up and collected like other
-//! referrers.
+//! The results of image scans. Each result is an OCI referrer of its image, so it is replicated, backed up and
+//! collected like other referrers.
 //!
 //! A result counts only with a seal, which proves that it was written with a secret key of this registry ([ADR
 //! 14](../../../docs/internals/adr/0014-scans-and-workloads.md)).
@@ -27,21 +27,23 @@ pub use record::{
 pub use summary::{ScanRow, ScanSummary};
 pub use vulnerability::{Counts, Severity, Vulnerability};
 
-/// The row with this ledger's key for seals. Members of a cluster that run the previous release read only this row.
+/// The row of the ledger (the metadata database) with the seal key that this ledger created. Members of a cluster that
+/// run the previous release read only this row.
 pub(crate) const KEY_ROW: &str = dockless_meta::RowKind::ScanKey.prefix();
 
-/// The purpose of the shared keys of the seals.
+/// The purpose (a label in the row name) of the seal keys that members share with each other.
 const KEY_PURPOSE: &str = "scan";
 
-/// The prefix of the rows with all shared keys of the seals.
+/// The common prefix of the rows of all shared seal keys.
 pub const SCAN_KEY_ROWS: &str = "key/scan/";
 
-/// The purpose of the keys that were made when a member was shut out. While such a key exists, no other key counts.
+/// The purpose of the seal keys that were made when a member was shut out of the registry. While such a key exists, no
+/// other key is valid.
 const REPLACEMENT_PURPOSE: &str = "scan/replacement";
 
 /// Reads the results of scans.
 pub struct ScanResults {
-    /// The scans of this node.
+    /// The scans that are configured on this node.
     pub(crate) scopes: Vec<ScanScope>,
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -50,7 +52,7 @@ pub struct ScanResults {
     pub(crate) classifier: Arc<Classifier>,
 }
 
-/// A scan, and the repositories whose images get it.
+/// A scan, and the repositories to which it applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanScope {
     /// The name of the scan.

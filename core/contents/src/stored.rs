@@ -1,4 +1,4 @@
-//! The view of this node, for garbage collection, replicas, disk usage and backups.
+//! Access to the content that this node itself stores, for garbage collection, replicas, disk usage and backups.
 
 pub(crate) mod backup;
 pub(crate) mod catalog;
@@ -19,8 +19,8 @@ use dockless_runtime::BoxFuture;
 use crate::stored::name_cache::NameCache;
 use crate::stored::usage::RecentUsage;
 
-/// What this node stores. In a swarm this is only a part of the registry, and may be outdated:
-/// [`Contents`](crate::contents::Contents) answers for the whole.
+/// What this node stores. In a swarm of several nodes, this is only a part of the registry and may be outdated.
+/// [`Contents`](crate::contents::Contents) covers the whole registry.
 #[derive(Clone)]
 pub struct Stored {
     pub(crate) local: Arc<LocalStorage>,
@@ -43,18 +43,19 @@ impl Stored {
         self.local.all_missing()
     }
 
-    /// A snapshot of the ledger of this node, without access checks.
+    /// A snapshot of this node's ledger (its metadata database), without access checks.
     pub fn view(&self) -> Result<View, Error> {
         self.local.view()
     }
 
-    /// When an open upload on this node last received bytes, in milliseconds since 1970; `None` without open uploads.
+    /// The last time that any open upload on this node received bytes, in milliseconds since 1970; `None` without open
+    /// uploads.
     pub async fn last_upload_ms(&self) -> Result<Option<u64>, Error> {
         let uploads = self.local.blobs.uploads().await?;
         Ok(uploads.iter().map(|upload| upload.touched_ms.max(upload.begun_ms)).max())
     }
 
-    /// The progress of scrubbing, and the damaged blobs.
+    /// The progress of scrubbing (the background verification of stored blobs), and the damaged blobs.
     pub fn scrub_status(&self) -> BoxFuture<'_, Result<ScrubStatus, Error>> {
         Box::pin(async move { self.scrubber.status().await })
     }

@@ -1,8 +1,8 @@
-//! Records the tags that a node served, and the pushes that it acknowledged, without confirmation by other members or
-//! the upstream registry.
+//! Records unconfirmed answers. An answer is unconfirmed if this node served a tag or acknowledged a push without
+//! confirmation from the other members or from the upstream registry.
 //!
-//! No client shows a `Warning` header, so these answers are kept for `dockless pulls`, the metrics and the list of
-//! problems.
+//! Such a response has a `Warning` header, but no client shows it. So these answers are kept for `dockless pulls`, the
+//! metrics and the list of problems.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::pulls::{ClientInfo, PULLS_MAX};
 
-/// How long the problem stays listed after the last unconfirmed tag.
+/// How long `UNCONFIRMED_TAGS` stays in the list of problems after the last unconfirmed tag was served.
 const LISTED_FOR: Duration = Duration::from_secs(60);
 
 const UNCONFIRMED_TAGS: ProblemKind = ProblemKind::warning(
@@ -56,8 +56,8 @@ impl Doubt {
         }
     }
 
-    /// The words for people, which also are the text of the `Warning` header. Mirrors of earlier releases match on
-    /// "this is the previous one".
+    /// The words for people, which also are the text of the `Warning` header. Mirrors that run an earlier release
+    /// search the header for "this is the previous one".
     #[must_use]
     pub fn describe(self) -> &'static str {
         match self {
@@ -95,11 +95,11 @@ pub struct UnconfirmedAnswer {
     pub digest: Digest,
     /// Who asked.
     pub principal: Principal,
-    /// With which program, and from where.
+    /// The client's program and address.
     pub client: ClientInfo,
 }
 
-/// The latest unconfirmed answers, and a count of all.
+/// The latest unconfirmed answers, and counters of all such answers by reason.
 pub struct UnconfirmedAnswers {
     clock: Arc<dyn Clock>,
     latest: Mutex<VecDeque<(u64, UnconfirmedAnswer)>>,
@@ -126,13 +126,13 @@ impl UnconfirmedAnswers {
         latest.push_front((self.clock.unix_ms(), answer));
     }
 
-    /// The latest `limit`, newest first, each with its time in milliseconds since 1970.
+    /// The latest `limit` answers, newest first, each with its time in milliseconds since 1970.
     pub fn list(&self, limit: usize) -> Vec<(u64, UnconfirmedAnswer)> {
         self.latest.lock().iter().take(limit).cloned().collect()
     }
 
     /// The problem to list if a tag was recently served without confirmation. A failing upstream registry and missing
-    /// replicas are left out, because they have problems of their own.
+    /// replicas are left out, because they are reported as separate problems.
     pub fn problem(&self) -> Option<Problem> {
         let now_ms = self.clock.unix_ms();
         let latest = self.latest.lock();

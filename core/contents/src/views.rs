@@ -1,4 +1,7 @@
-//! The type [`Views`], which wires the parts that read a registry.
+//! The type [`Views`], which creates and connects the components that read a registry's content.
+//!
+//! The components read from this node and from its *sources*: other places with content, such as container engines,
+//! other nodes and upstream registries.
 
 use std::sync::Arc;
 
@@ -25,11 +28,12 @@ use crate::stored::name_cache::NameCache;
 use crate::stored::usage::RecentUsage;
 use crate::unconfirmed::UnconfirmedAnswers;
 
-/// How many blobs are remembered that a client was told exist while only a source had them: about a thousand pushes.
+/// The maximum number of remembered promised blobs, enough for about a thousand pushes. A blob is promised if a client
+/// was told that it exists while only a source had it.
 const PROMISED_MAX: usize = 20_000;
 
-/// The number of repositories whose objects are remembered as complete. The objects of other repositories are checked
-/// again.
+/// The maximum number of repositories for which this node remembers that it has gathered the manifests of all S3
+/// objects. Other repositories are checked again.
 const GATHERED_MAX: usize = 10_000;
 
 /// The number of images that are remembered as pulled from a source.
@@ -52,7 +56,7 @@ pub struct Views {
 
 /// The state that is the same whichever sources a registry has.
 pub struct SharedViews {
-    /// Finds who has pushed or deleted.
+    /// Finds the user who made a push or deletion.
     pub authors: Arc<Authors>,
     /// How often this node has served each image.
     pub pull_counts: Arc<PullCounts>,
@@ -65,6 +69,7 @@ pub struct SharedViews {
     tag_orders: Arc<TagOrders>,
     usage: Arc<RecentUsage>,
     promised: Arc<Lru<(RepositoryName, Digest), ()>>,
+    /// For each repository, the index of the metadata log at which all its S3 objects had their manifests here.
     gathered: Arc<Lru<RepositoryName, u64>>,
     pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
 }
@@ -105,7 +110,7 @@ impl Views {
         views
     }
 
-    /// The views with the sources of `fetcher`. Each part uses only those before it.
+    /// Creates the views for the sources of `fetcher`. Each part depends only on the parts that are created before it.
     pub fn new(shared: Arc<SharedViews>, fetcher: &Arc<Fetcher>, metrics: &MetricRegistry) -> Self {
         let local = &fetcher.local;
         let jobs = shared.jobs.clone();

@@ -1,4 +1,7 @@
 //! The time limits and retries of a download. A busy sender gets more time than a sender that is gone.
+//!
+//! A *source* is a place that has the blob, such as a swarm or an upstream registry. A *sender* is one node of a
+//! source.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +15,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// retry adds to its load.
 const LATE_ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// How long a source is asked again after the last bytes: a short fault of the network should not break a download.
+/// How long retries continue after the last bytes have arrived, because a short network fault should not break a
+/// download.
 pub(crate) const RETRIED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Replaces `RETRIED_WITHIN` while a late sender is still connected. The stall timeout of a transfer is longer still.
@@ -24,6 +28,7 @@ pub struct Attempts(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
+    /// The time limit after its latest doubling; zero until then, when `ANSWER_MAX` applies.
     limit: Duration,
     progressed_at: Duration,
     /// Whether a connected sender was late in this attempt.
@@ -37,14 +42,15 @@ impl Attempts {
         self.0.lock().limit.max(ANSWER_MAX)
     }
 
-    /// Records that bytes have arrived, or that a new way to get them begins.
+    /// Records that bytes have arrived, or that the download starts over in another way. This restarts the retry
+    /// period.
     pub fn progressed(&self, now: Duration) {
         let mut state = self.0.lock();
         state.progressed_at = now;
         state.is_busy = false;
     }
 
-    /// Whether a request that failed after `took` has run into a time limit.
+    /// Whether a request that failed after the time `took` has run into a time limit.
     pub fn is_late(took: Duration) -> bool {
         took >= ANSWER_MAX
     }
@@ -65,7 +71,7 @@ impl Attempts {
         now < state.progressed_at + retried_within
     }
 
-    /// The names of the senders that have taken over from the first.
+    /// The names of the senders that have taken over the download from the first sender.
     pub fn successors(&self) -> Vec<Arc<str>> {
         self.0.lock().successors.clone()
     }

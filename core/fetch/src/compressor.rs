@@ -23,10 +23,10 @@ use crate::source::SourceError;
 /// Below gzip's default, because the first pull waits for the compression.
 const LEVEL: Compression = Compression::new(4);
 
-/// The layers of an image that are compressed at the same time.
+/// The number of layers of an image that are compressed at the same time.
 const AT_ONCE: usize = 3;
 
-/// The annotation of a compressed layer with the digest of its plain form.
+/// The annotation on a compressed layer that holds the digest of the plain (uncompressed) layer.
 const UNCOMPRESSED: &str = "vnd.dockless.uncompressed";
 
 /// Copies images of engines into the store. A copy is an untagged manifest, like an image that a member has pulled.
@@ -43,8 +43,10 @@ impl ImageCompressor {
         Self { fetcher, compressed: Lru::default(), running: SingleFlight::default() }
     }
 
-    /// Stores an image, and returns its digest in the store. Layers that are stored already are not read. `earlier` is
-    /// the last result for the same name, which tells what was compressed before a restart.
+    /// Stores an image, and returns its digest in the store. Layers that are stored already are not read.
+    ///
+    /// `earlier` is the digest that the last call returned for the same image name. Its manifest shows which layers
+    /// were compressed before a restart.
     pub fn store<'a>(
         self: &'a Arc<Self>,
         image: &'a EngineImage,
@@ -59,6 +61,7 @@ impl ImageCompressor {
             let mut replaced = Vec::new();
             for platform in image.platforms().await.map_err(unreadable)? {
                 let stored = self.store_platform(image, &platform).await?;
+                // The image is a single manifest, not an index.
                 if platform.digest == image.manifest.digest {
                     return self.store_manifest(repository, stored).await;
                 }
@@ -93,8 +96,8 @@ impl ImageCompressor {
         let Ok(mut parsed) = serde_json::from_slice::<ImageManifest>(&manifest.bytes) else {
             return Ok(manifest.clone());
         };
-        // Only a generated manifest is rewritten. An original manifest keeps its digest, and its layers are almost
-        // always compressed already.
+        // Rewrite only a manifest that Dockless generated for the engine's image, which is recognised by generating it
+        // again. An original manifest keeps its digest, and its layers are almost always compressed already.
         let part = |blob: &Descriptor| Part { digest: blob.digest.clone(), size: blob.size };
         let generated =
             image_manifest(&part(&parsed.config), &Vec::from_iter(parsed.layers.iter().map(part)));
@@ -153,7 +156,7 @@ impl ImageCompressor {
         if !is_stored()? {
             self.fetcher.keep_copy(repository, &manifest).await?;
         }
-        // No copy is made of a manifest that was deleted.
+        // Check again, because `keep_copy` does not store a manifest that is known to be deleted.
         if is_stored()? { Ok(manifest.digest) } else { Err(Error::ManifestUnknown) }
     }
 }
@@ -166,7 +169,8 @@ async fn copy(
     digest: &Digest,
     compress: bool,
 ) -> Result<(Digest, u64), Error> {
-    // Check that the blob fits as cached content: the store allocates for each write with the priority of a push.
+    // Check that the blob fits with the low priority of cached content. The writes below do not check this, because the
+    // store allocates their space with the priority of a push.
     local.runtime.budget.allocate(Priority::Cache, blob.size).await.map(drop).map_err(|_| Error::DiskFull)?;
     let algorithm = if compress { Algorithm::Sha256 } else { digest.algorithm() };
     let hint = Some(algorithm).filter(|algorithm| *algorithm != Algorithm::Sha256);
@@ -190,6 +194,7 @@ async fn copy(
     stored
 }
 
+/// Writes a blob to the upload `id`, through gzip if `compress` is set.
 async fn write(
     local: &LocalStorage,
     id: &UploadId,

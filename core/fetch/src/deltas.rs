@@ -38,16 +38,17 @@ pub const DELTA_SUFFIX: &str = ".delta";
 /// The suffix that requests a list of similar layers. The response has one layer per line.
 pub const SIMILAR_SUFFIX: &str = ".similar";
 
-/// The most bases in a request.
+/// The maximum number of bases in a request.
 pub const DELTA_BASES_MAX: usize = 4;
 
-/// The most windows in a response or an upload, so that each is handled within seconds.
+/// The maximum number of windows in a response or an upload, so that each is handled within seconds.
 pub const DELTA_WINDOWS_MAX: usize = 32;
 
-/// The most bytes in a response or an upload.
+/// The maximum number of bytes in a response or an upload.
 pub const DELTA_BYTES_MAX: usize = RESPONSE_BYTES + WINDOW_BYTES_MAX;
 
-/// A response ends with the window that exceeds this size: enough to fill a link with a long round trip.
+/// A response ends with the window that brings it to this size. The size is enough to fill a link with a long round
+/// trip.
 const RESPONSE_BYTES: usize = 1 << 20;
 
 /// The maximum number of windows that are rebuilt at once. Each takes a processor and about 30 MiB.
@@ -100,7 +101,7 @@ impl<T> DeltaAnswer<T> {
     }
 }
 
-/// The number of bytes of the complete windows in a response that broke off, for a layer of `size` bytes.
+/// The total length of the complete windows at the start of a truncated response. `size` is the size of the layer.
 #[must_use]
 pub fn whole_windows(bytes: &[u8], size: u64) -> usize {
     let mut length = 0;
@@ -142,7 +143,9 @@ pub struct Deltas {
     pub(crate) unsupported: Lru<Arc<str>, Duration>,
     /// The links to upstream registries and servers, by their names.
     pub(crate) links: Lru<Arc<str>, Arc<LinkMemory>>,
+    /// The layers that may arrive here as deltas. See `expect`.
     expected: Mutex<Vec<Weak<Layer>>>,
+    /// For each layer, the bytes that its latest download saved, and when, in milliseconds since 1970.
     savings: Lru<Layer, (u64, u64)>,
     /// The metric of the bytes that deltas have saved.
     pub saved_bytes: Counter,
@@ -207,7 +210,8 @@ impl Deltas {
         self.events.get_or_create(&[("event", label)]).inc();
     }
 
-    /// Notes that a layer may arrive as a delta, until the result is dropped. Other nodes then wait for that delta.
+    /// Notes that a layer may arrive as a delta, until the returned guard is dropped. Meanwhile, other nodes that
+    /// request a delta for this layer are told to wait.
     pub(crate) fn expect(&self, repository: &RepositoryName, digest: &Digest) -> Arc<Layer> {
         let layer = Arc::new((repository.clone(), digest.clone()));
         let mut expected = self.expected.lock();

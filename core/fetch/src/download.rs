@@ -1,8 +1,11 @@
-//! Blobs that are served while they are received from a source.
+//! Blobs that are served while they are received from a source, such as another node or an upstream registry.
 //!
 //! Clients get bytes before the digest of the whole blob is verified. The end of the blob is held back until then, so
 //! that no download of wrong bytes completes. The end is served as soon as the digest is verified, even if the blob is
 //! not durable yet.
+//!
+//! The received bytes are written to an *upload* in the blob store. Some sources instead collect pieces in an *arriving
+//! file*, which the store can take over when it is complete.
 
 pub(crate) mod delta;
 pub(crate) mod failover;
@@ -42,13 +45,14 @@ const AHEAD_BYTES_MIN: u64 = 1 << 20;
 /// How long a read of bytes that have arrived may take.
 const READ_WITHIN: Duration = Duration::from_secs(10);
 
-/// After wrong bytes for a digest, its blob is verified completely before it is served, for this long.
+/// How long a digest stays suspect after wrong bytes were received for it. A suspect blob is verified completely before
+/// it is served.
 const SUSPECTED_FOR: Duration = Duration::from_secs(600);
 
-/// The maximum number of digests that are remembered for wrong bytes.
+/// The maximum number of suspect digests that are remembered.
 const SUSPECTS_MAX: usize = 10_000;
 
-/// The beginning of a blob that clients may have read unverified.
+/// The length and digest of the first part of a blob, which clients may have read unverified.
 #[derive(Clone)]
 pub(crate) struct Served {
     pub(crate) bytes: u64,
@@ -62,6 +66,7 @@ pub struct Downloads {
     /// The deltas that may replace a transfer.
     pub deltas: Arc<Deltas>,
     under_way: Mutex<HashMap<Key, Weak<Download>>>,
+    /// The suspect digests, each with the time at which the suspicion ends.
     suspects: Mutex<HashMap<Digest, Duration>>,
     pub(crate) pace: Mutex<Pace>,
 }
@@ -69,18 +74,21 @@ pub struct Downloads {
 /// An in-flight download.
 pub struct Download {
     size: u64,
-    /// The position of the source in the list of sources. `from` names its node that sends the blob.
+    /// The position of the source in the list of sources.
     pub(crate) source: usize,
+    /// The name of the source's node that sends the blob.
     pub(crate) from: Arc<str>,
-    /// As in [`StreamedBlob::ahead`](crate::source::StreamedBlob::ahead).
+    /// Reads parts of the blob before they arrive in order. See
+    /// [`StreamedBlob::ahead`](crate::source::StreamedBlob::ahead).
     ahead: Option<Arc<dyn BlobRead>>,
-    /// As in [`StreamedBlob::file`](crate::source::StreamedBlob::file).
+    /// The arriving file, if there is one. See [`StreamedBlob::file`](crate::source::StreamedBlob::file).
     arriving: Option<Weak<dyn ArrivingFile>>,
     /// Reads the `arriving` file. It is used until there is an upload.
     arriving_file: Option<Arc<dyn BlobRead>>,
     /// The file of the upload, if the store has one. Readers that are slower than the source are served from it.
     pub(crate) upload_file: OnceLock<Option<Arc<dyn BlobRead>>>,
-    /// Set before the transfer ends for lack of space.
+    /// Set just before the transfer fails for lack of disk space, so that readers can continue from another stream and
+    /// check that it begins with the same bytes.
     pub(crate) served: OnceLock<Served>,
     blobs: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
@@ -96,7 +104,8 @@ struct State {
     /// The offset of `recent`. The bytes before it are in the upload, or in the file that `ahead` reads if there is no
     /// upload.
     recent_from: u64,
-    /// The most bytes that the arriving file has had. Clients may have read them, also if an upload began again at 0.
+    /// The greatest length that the arriving file has had. Clients may have read these bytes, even if an upload began
+    /// again at 0.
     file_bytes: u64,
     /// Whether all bytes are in the store and have the right digest.
     is_verified: bool,
@@ -108,7 +117,7 @@ struct State {
 }
 
 impl State {
-    /// The number of bytes that were received in their order.
+    /// The number of bytes that were received in order, without a gap.
     fn received(&self) -> u64 {
         self.recent_from + self.recent.iter().map(|part| part.len() as u64).sum::<u64>()
     }
@@ -228,7 +237,7 @@ impl Download {
         }
     }
 
-    /// The chain list of the bytes that the store has hashed so far.
+    /// The chain list (the checksums that verify the pieces of a blob) for the bytes that the store has hashed so far.
     pub async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
         let Some(upload) = self.state.lock().upload.clone() else { return Ok(None) };
         match self.blobs.partial_chain_list(&upload, self.size).await {
@@ -295,7 +304,8 @@ impl Download {
         self.changed.send_replace(());
     }
 
-    /// Sets [`Download::served`], unless some of the bytes that clients may have read cannot be read again.
+    /// Hashes the bytes that clients may have read, and sets [`Download::served`]. Does nothing if some of these bytes
+    /// cannot be read again.
     pub(crate) async fn hash_served(self: &Arc<Self>, algorithm: Algorithm) {
         let blob = self.read();
         let mut hasher = Hasher::new(algorithm);
@@ -444,7 +454,9 @@ impl BlobRead for Reader {
                         read => return read,
                     }
                 }
+                // Without an upload, the bytes are in the arriving file, which `ahead` reads.
                 None if is_on_disk => self.0.ahead.as_ref(),
+                // Ask the source for this part, but only once. After a failure, wait for the bytes to arrive.
                 _ if is_far_ahead => ahead.take(),
                 _ => None,
             };

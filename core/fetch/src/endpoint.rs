@@ -1,4 +1,4 @@
-//! The traits of what images are copied from and to. Each adds abilities to the one before it:
+//! The traits for the endpoints between which images are copied. Each trait adds abilities to the one before it:
 //!
 //! | trait | can | is |
 //! | --- | --- | --- |
@@ -19,10 +19,12 @@ use serde_json::json;
 use crate::deltas::{DeltaAnswer, DeltaRequest};
 use crate::source::{BlobStream, SourceError};
 
-/// The header with which a copier's `HEAD` asks only for a manifest that the registry stores itself.
+/// The header with which a copier (the code that copies images) limits a `HEAD` request to manifests that the registry
+/// stores itself.
 ///
 /// If its value is [`WITH_EARLIER`], the response lists the tag's earlier digests in the same header. On a request for
-/// referrers, the header makes a mirror list only its cached referrers and repeat the header.
+/// referrers, the header tells a mirror to list only its cached referrers. The mirror then repeats the header in its
+/// response.
 pub const STORED_HEADER: &str = "dockless-stored";
 
 /// See [`STORED_HEADER`].
@@ -37,10 +39,11 @@ pub const PUSHED_HEADER: &str = "dockless-pushed-ms";
 /// The header of a 404 for a request with [`WITH_EARLIER`], if the tag was deleted. Its value is a [`Deletion`].
 pub const DELETED_HEADER: &str = "dockless-deleted";
 
-/// The header of a 404 for a request with [`STORED_HEADER`] and [`PUSHED_HEADER`], if retention would remove such a tag.
+/// The header of a 404 which says that retention would remove the tag, had it been pushed at the given time. It answers
+/// a request with [`STORED_HEADER`] and [`PUSHED_HEADER`].
 pub const EXPIRED_HEADER: &str = "dockless-expired";
 
-/// What a login may be allowed in a repository.
+/// A permission that a login may have in a repository.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     /// To list tags and pull.
@@ -51,7 +54,7 @@ pub enum Permission {
     Delete,
 }
 
-/// The `User-Agent` of replication rules. What they read does not count as pulled.
+/// The `User-Agent` of replication rules. Their requests do not count as pulls.
 pub const REPLICATION_AGENT: &str = "dockless-replication";
 
 /// The header with which a node says why it could not confirm its answer.
@@ -60,15 +63,17 @@ pub const UNCONFIRMED_HEADER: &str = "dockless-unconfirmed";
 /// The header of a 503 for a tag that has a newer image than the node can get.
 pub const SUPERSEDED_HEADER: &str = "dockless-superseded";
 
-/// The value of `SUPERSEDED_HEADER` until pulls fall back to the previous image. A cache must not serve its own copy of
-/// the tag meanwhile.
+/// The value of `SUPERSEDED_HEADER` while the node still waits for the newer image, before pulls fall back to the
+/// previous one. A cache must not serve its own copy of the tag meanwhile.
 pub const STILL_AWAITED: &str = "awaited";
 
 /// The header with the message of a 403 or 503, for a response whose body a client does not get or read.
 pub const ERROR_HEADER: &str = "dockless-error";
 
-/// The `Via` header of requests to a registry whose content is being moved into this one. A node that is moving a
-/// registry in refuses such requests, because the old address may by now lead to itself or to another member.
+/// The `Via` header of requests to a registry whose content is being moved into this one.
+///
+/// A node that is moving a registry in refuses such requests, because the old address may by now lead to itself or to
+/// another member.
 pub const MOVE_IN_VIA: &str = "1.1 dockless-move-in";
 
 /// An upload that a copier has begun.
@@ -99,7 +104,7 @@ pub struct Deletion {
     pub digest: Digest,
     /// When the tag was deleted, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Whether a retention rule applies to its repository, and so may delete it again.
+    /// Whether a retention rule applies to its repository, and so may delete the tag again.
     pub has_retention: bool,
     /// Whether the retention rule knew only a guess of the tag's push time.
     pub is_guessed: bool,
@@ -126,8 +131,10 @@ impl Deletion {
     }
 }
 
-/// The empty index to which a tag is moved in order to delete it, where only manifests can be deleted. The index is the
-/// same each time, so that an interrupted deletion is recognised.
+/// An empty index for deleting a tag in a registry that can delete only manifests.
+///
+/// The tag is moved to this index, and then the index is deleted. The index is the same on each attempt, so that an
+/// interrupted deletion is recognised.
 #[must_use]
 pub fn deletion_placeholder(tag: &Tag, image: &Digest) -> Manifest {
     let index = json!({
@@ -138,8 +145,9 @@ pub fn deletion_placeholder(tag: &Tag, image: &Digest) -> Manifest {
     Manifest { digest: Digest::sha256(&bytes), media_type: media_type::OCI_INDEX.to_owned(), bytes }
 }
 
-/// The source of a copy: this node, another registry, or files. All requests have time limits. The provided methods only
-/// add facts or save bytes, and a copy is right without them.
+/// The source of a copy: this node, another registry, or files. All requests have time limits.
+///
+/// The methods with a default implementation only add information or save bytes. A copy is correct without them.
 ///
 /// Each error names the registry. [`SourceError::Unavailable`] means that the same request may work in a moment.
 #[async_trait]
@@ -161,11 +169,11 @@ pub trait CopyEndpoint: Send + Sync {
     /// specification does not.
     async fn repositories(&self) -> Result<Vec<String>, SourceError>;
 
-    /// All tags of a repository; `None` if that does not exist.
+    /// All tags of a repository; `None` if the repository does not exist.
     async fn tags(&self, repository: &RepositoryName) -> Result<Option<Vec<Tag>>, SourceError>;
 
-    /// The digest of a manifest. With `is_stored`, a manifest that the registry only passes on from elsewhere does not
-    /// count, and every refusal to tell is [`SourceError::Denied`].
+    /// The digest of a manifest. If `is_stored` is set, only a manifest that the registry stores itself counts, and
+    /// every refusal to answer is reported as [`SourceError::Denied`].
     async fn resolve(
         &self,
         repository: &RepositoryName,
@@ -220,12 +228,13 @@ pub trait CopyEndpoint: Send + Sync {
         rest: Range<u64>,
     ) -> Result<Option<BlobStream>, SourceError>;
 
-    /// The possible bases of a delta to a layer, the best first; `None` if the registry does not support deltas.
+    /// The layers from which a delta could rebuild the layer `digest`, the best first; `None` if the registry does not
+    /// support deltas.
     async fn similar_layers(&self, _repository: &RepositoryName, _digest: &Digest) -> Option<Vec<Digest>> {
         None
     }
 
-    /// Requests the next windows of a delta.
+    /// Requests the next windows of a delta. Each window rebuilds one range of the layer.
     async fn delta(&self, _request: &DeltaRequest) -> Result<DeltaAnswer<BlobStream>, SourceError> {
         Ok(DeltaAnswer::Unsupported)
     }
@@ -234,7 +243,8 @@ pub trait CopyEndpoint: Send + Sync {
 /// The target of a copy. It is read to find out what it has already.
 #[async_trait]
 pub trait CopyTarget: CopyEndpoint {
-    /// Mounts a blob from the repository `from`, or from any, and returns `None`. Otherwise begins its upload.
+    /// Tries to mount a blob from the repository `from`, or from any repository. Returns `None` if that worked, and
+    /// otherwise begins and returns an upload.
     async fn mount_or_begin(
         &self,
         repository: &RepositoryName,
@@ -250,20 +260,21 @@ pub trait CopyTarget: CopyEndpoint {
         bytes: BlobStream,
     ) -> Result<(), SourceError>;
 
-    /// The offset at which an interrupted upload continues; `None` if it cannot, and an error if that is unknown.
+    /// The offset at which an interrupted upload continues. Returns `None` if the upload cannot continue, and an error
+    /// if its state is unknown.
     async fn upload_offset(&self, _upload: &mut BlobUpload) -> Result<Option<u64>, SourceError> {
         Ok(None)
     }
 
-    /// Cancels an upload. If that fails, it expires.
+    /// Cancels an upload. If the request fails, the upload expires later.
     async fn cancel(&self, _upload: &BlobUpload) {}
 
-    /// Appends the bytes that the delta `windows` rebuild to an upload. Only for a registry that answers
-    /// [`CopyEndpoint::similar_layers`].
+    /// Sends `windows` of a delta. The registry rebuilds their bytes and appends them to the upload. Only for a
+    /// registry that answers [`CopyEndpoint::similar_layers`].
     async fn append_delta(&self, upload: &mut BlobUpload, windows: Bytes) -> Result<(), SourceError>;
 
-    /// Stores a manifest; `false` if the tag does not meet `only_if`. A new tag gets the time `pushed_ms`. Other
-    /// registries may ignore both.
+    /// Stores a manifest; `false` if the tag does not meet `only_if`. A new tag gets the time `pushed_ms`. Registries
+    /// other than Dockless may ignore both arguments.
     async fn put_manifest(
         &self,
         repository: &RepositoryName,
@@ -291,7 +302,7 @@ pub trait ReplicationEndpoint: CopyTarget {
         pushed_ms: u64,
     ) -> Result<bool, SourceError>;
 
-    /// Deletes a tag that points to `digest` or its [`deletion_placeholder`], and no other tag. Deleting a missing one
+    /// Deletes a tag that points to `digest` or its [`deletion_placeholder`], and no other tag. Deleting a missing tag
     /// succeeds.
     async fn delete_tag(
         &self,

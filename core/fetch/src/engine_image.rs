@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::download::transfer::bytes_of;
 use crate::source::{RequestContext, Source, SourceBlob, SourceError};
 
-/// The maximum number of index entries that are tried. An engine may have only one of them.
+/// The maximum number of index entries that are tried. An engine may have stored only one platform of an index.
 const PLATFORMS_MAX: usize = 64;
 
 /// An image of a container engine.
@@ -23,7 +23,7 @@ pub struct EngineImage {
     pub(crate) context: RequestContext,
     /// Its manifest or index.
     pub manifest: Manifest,
-    /// The time in its config, in milliseconds since 1970; 0 if there is none.
+    /// The creation time from the image's config, in milliseconds since 1970; 0 if there is none.
     pub built_ms: u64,
 }
 

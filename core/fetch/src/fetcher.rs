@@ -33,16 +33,20 @@ use crate::sources::Sources;
 use crate::successors::Successors;
 use crate::visibility::Visibilities;
 
-/// Finds content on this node or else at its sources.
+/// Finds content on this node, or otherwise at its sources.
 pub struct Fetcher {
     pub local: Arc<LocalStorage>,
     pub sources: Arc<Sources>,
+    /// Asks the other members of a swarm about tags and manifests.
     pub names: NameSync,
     /// Shared with the fetchers made by [`Fetcher::with_sources`].
     pub downloads: Arc<Downloads>,
     pub lists: SourceLists,
+    /// Knows which mirrored repositories are private at their upstream registries.
     pub visibilities: Arc<Visibilities>,
+    /// The new images of mirrored tags that have moved upstream, while these images are still incomplete here.
     pub(crate) successors: Successors,
+    /// The running lookups of manifests. The following fields hold the running lookups of the other kinds.
     manifests: SharedLookups<Won<Manifest>>,
     mirrored: SharedLookups<(Manifest, Origin)>,
     blobs: SharedLookups<Won<Found>>,
@@ -51,7 +55,7 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    /// Asks `sources` in the order of their kinds, then in this order.
+    /// Creates a fetcher. It asks `sources` in the order of their kinds, and sources of one kind in the given order.
     pub fn new(
         local: Arc<LocalStorage>,
         names: NameSync,
@@ -66,8 +70,8 @@ impl Fetcher {
         Self::with_downloads(self.downloads.clone(), NameSync::default(), sources, metrics)
     }
 
-    /// The repository of another registry that a client may mean: one that this node or another member mirrors, or one
-    /// that was imported.
+    /// Resolves the name in a request to a repository of another registry. The repository must be mirrored by this node
+    /// or another member, or have been imported.
     pub fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
         self.sources.upstream_name(context).or_else(|| {
             let name = public_name::imported(context)?;
@@ -110,8 +114,8 @@ impl Fetcher {
 
     /// Gets a manifest from a source.
     ///
-    /// [`Error::ManifestUnknown`] if at least one source answered and none has it, [`Error::Unavailable`] if no source
-    /// answered, [`Error::Denied`] if all denied access.
+    /// Fails with [`Error::ManifestUnknown`] if at least one source answered and none has it, [`Error::Unavailable`] if
+    /// no source answered, [`Error::Denied`] if all denied access.
     pub(crate) async fn manifest(
         &self,
         context: &RequestContext,
@@ -126,8 +130,8 @@ impl Fetcher {
         }
     }
 
-    /// Gets a blob from a source, also if the disk has no room for it. It is verified, or is verified while it is read.
-    /// The errors are those of [`Fetcher::manifest`].
+    /// Gets a blob from a source, even if the disk has no room for it. The blob is verified either beforehand or while
+    /// it is read. The errors are those of [`Fetcher::manifest`].
     pub async fn blob(&self, context: &RequestContext, digest: &Digest) -> Result<Won<BlobContent>, Error> {
         if let Some(download) = self.downloads.find(&context.repository, digest) {
             return Ok(self.follow(context, digest, &download));
@@ -161,7 +165,7 @@ impl Fetcher {
         Ok(self.ask(&self.sizes, LookupKey::blob(context, digest), Arc::new(ask)).await?.content)
     }
 
-    /// Copies a blob from a source into the repository, also from a source that restricts access; returns its size.
+    /// Copies a blob from a source into the repository, even if the source restricts access. Returns the blob's size.
     pub async fn copy(&self, context: &RequestContext, digest: &Digest) -> Result<u64, Error> {
         if let Some(download) = self.downloads.find(&context.repository, digest)
             && let Ok(size) = download.whole().await
@@ -179,6 +183,7 @@ impl Fetcher {
         Ok(size)
     }
 
+    /// Joins the lookup for `key` in `running`, or begins one. Users share lookups unless a source restricts access.
     async fn ask<T: Clone + Send + Sync + 'static>(
         &self,
         running: &SharedLookups<Won<T>>,

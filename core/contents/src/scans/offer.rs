@@ -1,5 +1,5 @@
-//! The scans that the members of a registry offer. Each member has its own programs, and their results count on all
-//! members.
+//! The scans that the member nodes of a registry offer to run. Each member has its own scanner programs, but their
+//! results are valid on all members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::ScanScope;
 use crate::jobs::{Jobs, Offer, Topology, Worker, Workers};
 use crate::scans::ScanResults;
 
-/// The name of the job. Its details are [`OfferedScan`]s.
+/// The job name under which a member offers its scans. The details of each offer are an [`OfferedScan`].
 pub const SCAN_JOB: &str = "scan";
 
 /// What the other members know of a scan.
@@ -37,7 +37,7 @@ impl OfferedScan {
     }
 }
 
-/// The scans of this node, and of the members whose results count here.
+/// The scans that this node offers, and those of the members that share its keys, so that their results are valid here.
 #[must_use]
 pub fn offered_scans(workers: &Workers) -> Vec<(&Worker, OfferedScan)> {
     let mut scans = Vec::new();
@@ -48,7 +48,7 @@ pub fn offered_scans(workers: &Workers) -> Vec<(&Worker, OfferedScan)> {
     scans
 }
 
-/// The names of the scans that the images of a repository get.
+/// The names of the local and the offered scans that apply to a repository.
 pub(super) fn names_of_scans(
     local_scans: &[ScanScope],
     workers: &Workers,
@@ -68,22 +68,24 @@ impl ScanResults {
         !names_of_scans(&self.scopes, &self.jobs.workers(), repository).is_empty()
     }
 
-    /// Whether results that count here may be in the ledgers of other members.
+    /// Whether other members of a swarm may store scan results that are valid on this node.
     #[must_use]
     pub fn shares_scans(&self) -> bool {
         let workers = self.jobs.workers();
+        // A member whose offers are unknown may have a scanner.
         let may_scan = |worker: &Worker| worker.offers.is_none() || !worker.details(SCAN_JOB).is_empty();
         workers.topology == Topology::Swarm && workers.own.shares_state && workers.all().any(may_scan)
     }
 
-    /// Fetches the results and requests for an image from the other members of a swarm. Any that cannot be fetched
-    /// count as missing.
+    /// Fetches an image's scan results, and the requests to scan it again, from the other members of a swarm. Those
+    /// that cannot be fetched count as missing.
     pub fn gather_scans<'a>(
         &'a self,
         repository: &'a RepositoryName,
         image: &'a Digest,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
+            // `names` asks the other members about tags and manifests. It exists only in a swarm.
             let Some(names) = self.fetcher.names.0.as_ref() else { return };
             if !self.shares_scans() {
                 return;
@@ -91,7 +93,8 @@ impl ScanResults {
             if let Err(error) = names.gather_referrers(repository, image).await {
                 tracing::debug!(%repository, %image, %error, "cannot fetch the scan results of other members");
             }
-            // A member that keeps no replica may have missed that a request was done and deleted.
+            // Ask the other members whether the requests still exist. If this node keeps no replica of the repository,
+            // it may have missed that a request was answered and deleted.
             let requests =
                 self.image_scans(repository, image).map(|scans| scans.requests).unwrap_or_default();
             if !requests.is_empty() {

@@ -1,4 +1,7 @@
-//! Writes and reads the referrers that hold results of scans, and requests for them.
+//! Writes and reads the referrers that hold scan results or requests for a new scan.
+//!
+//! Each result has a *seal*, which proves that it was written with a secret key of this registry. The keys are rows of
+//! the *ledger*, the metadata database. Each member of a swarm has its own ledger, and shares its key.
 
 use bytes::Bytes;
 use dockless_access::seal;
@@ -19,26 +22,30 @@ use crate::scans::ScanResults;
 /// The artifact type of results.
 pub const RESULT_TYPE: &str = "application/vnd.dockless.scan.v1";
 
-/// The artifact type of a request to scan an image again. As a referrer, it reaches the scanners and survives a restart.
+/// The artifact type of a request to scan an image again. Because the request is a referrer, it reaches the scanners
+/// and survives a restart.
 pub const REQUEST_TYPE: &str = "application/vnd.dockless.scan.request.v1";
 
-/// Annotations for other programs. The node reads only the record.
+/// The annotation with the name of the scan. Only other programs read it.
 const NAME: &str = "vnd.dockless.scan.name";
+/// The annotation with the outcome of the scan. Only other programs read it.
 const OUTCOME: &str = "vnd.dockless.scan.outcome";
 
-/// The annotations with the [`ScanResult`] as JSON, and with its seal.
+/// The annotation with the [`ScanResult`] as JSON.
 const RECORD: &str = "vnd.dockless.scan.record";
+/// The annotation with the seal, which covers the repository, the image and the `RECORD` annotation.
 const SEAL: &str = "vnd.dockless.scan.seal";
 
 /// The annotation with the requests that a result answers, separated by commas.
 const ANSWERS: &str = "vnd.dockless.scan.answers";
 
-/// The maximum number of requests that one result answers. Concurrent requests at different members create a few.
+/// The maximum number of requests that one result answers. An image has several requests if users ask different members
+/// at the same time.
 const ANSWERS_MAX: usize = 100;
 
 const KEY_BYTES: usize = 32;
 
-/// The largest table of vulnerabilities that is read: some 200,000 entries.
+/// The maximum size of a list of vulnerabilities that is read: about 200,000 entries.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 
 /// What a scan says about an image, the worst last.
@@ -114,7 +121,7 @@ pub struct ImageScans {
     pub tagged: Vec<Digest>,
     /// The manifests of requests.
     pub requests: Vec<Digest>,
-    /// Names of scans with the requests that they have answered. Each scan may run on another member.
+    /// Pairs of a scan's name and a request that this scan has answered. Each scan may run on another member.
     answered: Vec<(String, Digest)>,
 }
 
@@ -143,7 +150,8 @@ impl ImageScans {
         self.results.iter().map(|(_, result)| result).find(|result| result.name == name)
     }
 
-    /// The newest result of a scan that is no error. It stays in force while the scanner is out of order.
+    /// The newest result of a scan that did not end with an error. This result stays in force while the scanner is out
+    /// of order.
     #[must_use]
     pub fn completed(&self, name: &str) -> Option<&ScanResult> {
         let mut results = self.results.iter().map(|(_, result)| result);
@@ -156,7 +164,7 @@ fn ledger_key(view: &View) -> Result<Option<String>, Error> {
     Ok(view.row(KEY_ROW)?)
 }
 
-/// The keys whose seals count. The first one makes new seals.
+/// The keys whose seals are valid. New seals are made with the first key.
 pub(super) fn keys(view: &View) -> Result<Vec<String>, Error> {
     let replacements = keys_in(view, REPLACEMENT_PURPOSE)?;
     if !replacements.is_empty() {
@@ -165,7 +173,8 @@ pub(super) fn keys(view: &View) -> Result<Vec<String>, Error> {
     Ok(ledger_key(view)?.into_iter().chain(keys_in(view, KEY_PURPOSE)?).collect())
 }
 
-/// The row of a new key for seals. This key also invalidates each member's own key, which the other members know.
+/// Creates the name and value of a row with a new seal key. Storing the row invalidates the members' own keys as well,
+/// because other members know those keys.
 #[must_use]
 pub fn replacement_key_row(runtime: &Runtime) -> (String, String) {
     key_row(REPLACEMENT_PURPOSE, &hex_id(&*runtime.entropy, KEY_BYTES), runtime.clock.unix_ms())
@@ -177,7 +186,7 @@ pub fn replacement_key_id(view: &View) -> Result<Option<String>, Error> {
     Ok(view.accounts(&format!("key/{REPLACEMENT_PURPOSE}/"), None, 1)?.pop().map(|(name, _)| name))
 }
 
-/// The result in a referrer of `image`, if it has the seal.
+/// The result in a referrer of `image`, if it has a valid seal.
 fn sealed(
     keys: &[String],
     repository: &RepositoryName,
@@ -204,7 +213,7 @@ fn answered_requests(referrer: &Descriptor) -> Vec<Digest> {
 impl ScanResults {
     /// The results that a member of this registry wrote for an image.
     ///
-    /// [`Error::Denied`] if the image has so many referrers that some were not read.
+    /// Fails with [`Error::Denied`] if the image has so many referrers that some were not read.
     pub fn image_scans(&self, repository: &RepositoryName, image: &Digest) -> Result<ImageScans, Error> {
         let page = self.reader.referrers(
             repository,
@@ -249,7 +258,7 @@ impl ScanResults {
         Ok(scans)
     }
 
-    /// The annotations of the referrer for a new result, with the seal. It answers `requests`.
+    /// The annotations of the referrer for a new result, including the seal. They mark `requests` as answered.
     pub async fn annotations(
         &self,
         repository: &RepositoryName,
@@ -271,7 +280,8 @@ impl ScanResults {
         Ok(annotations)
     }
 
-    /// Shares the key of this ledger's seals, if it has one, so that its results count on the other members of a swarm.
+    /// Shares this ledger's seal key, if there is one, so that the other members of a swarm accept the results of this
+    /// node.
     pub fn share_scan_key(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let key = ledger_key(&self.local.view()?)?;
@@ -283,7 +293,8 @@ impl ScanResults {
         })
     }
 
-    /// The key for new seals. The first result creates it, so that an unused node stays empty and can join a cluster.
+    /// The key for new seals. It is created only with the first result, so that an unused node stays empty and can join
+    /// a cluster.
     async fn scan_key(&self) -> Result<String, Error> {
         if keys(&self.local.view()?)?.is_empty() {
             let after = Some(hex_id(&*self.local.runtime.entropy, KEY_BYTES));
@@ -297,7 +308,8 @@ impl ScanResults {
         })
     }
 
-    /// The vulnerabilities of a result, the worst first; none if its output was no such report.
+    /// The vulnerabilities of a result, the worst first. The list is empty if the scanner's output was not a
+    /// vulnerability report.
     pub fn vulnerabilities<'a>(
         &'a self,
         repository: &'a RepositoryName,

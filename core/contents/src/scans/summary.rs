@@ -1,4 +1,6 @@
-//! What the scans say about an image, or about all platforms of an index.
+//! Summarises the scan results of an image, or of all platforms of an index.
+//!
+//! A *source* is another place that has content, such as another member of the swarm or an upstream registry.
 
 use std::collections::HashMap;
 
@@ -50,16 +52,16 @@ pub struct ScanSummary {
     pub scans: Vec<ScanRow>,
 }
 
-/// An image that a manifest is or lists.
+/// An image that can run, as opposed to an artifact such as a signature.
 struct Runnable {
     digest: Digest,
     platform: Option<String>,
-    /// `None` if its manifest is elsewhere.
+    /// `None` if the image's manifest was not read, usually because this node does not store it.
     descriptor: Option<Descriptor>,
 }
 
 impl ScanResults {
-    /// The scans of a manifest that the repository or a source has.
+    /// Summarises the scans of a manifest. The manifest may be on this node or at a source.
     pub fn scan_summary<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -70,11 +72,13 @@ impl ScanResults {
             let workers = self.jobs.workers();
             let configured = names_of_scans(&self.scopes, &workers, repository);
             let mut summary = ScanSummary::default();
+            // Without scans, and without a key that authenticates results, there is nothing to report.
             if configured.is_empty() && keys(&self.local.view()?)?.is_empty() {
                 return Ok(summary);
             }
             for Runnable { digest, platform, descriptor } in self.runnables(context, digest).await? {
                 let scans = match self.image_scans(repository, &digest) {
+                    // The image has too many referrers to find its results, so it counts as not scanned.
                     Err(Error::Denied(_)) => ImageScans::default(),
                     scans => scans?,
                 };
@@ -89,6 +93,7 @@ impl ScanResults {
                     let result = scans.completed(&name).cloned();
                     let state = latest.map_or(ScanState::Unscanned, |latest| latest.outcome);
                     let completed_state = result.as_ref().map(|result| result.outcome);
+                    // Keep the worst state. An error in the newest run does not hide an earlier rejection.
                     summary.state = summary.state.max(Some(state)).max(completed_state);
                     if let Some(counts) = result.as_ref().and_then(|result| result.vulnerabilities.as_ref()) {
                         let largest = summary.vulnerabilities.get_or_insert_default();
@@ -114,7 +119,7 @@ impl ScanResults {
         })
     }
 
-    /// Like [`ScanResults::scan_summary`], after the results that other members of a swarm have were fetched.
+    /// Like [`ScanResults::scan_summary`], but first fetches the results from the other members of a swarm.
     pub fn current_scan_summary<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -130,7 +135,8 @@ impl ScanResults {
         })
     }
 
-    /// The images that a manifest is or lists, as far as this node or a source has them.
+    /// The runnable images of `root`: the manifest itself, or the entries of an index. An image is left out if neither
+    /// this node nor a source has it.
     pub async fn runnable_images(
         &self,
         context: &RequestContext,
@@ -149,7 +155,8 @@ impl ScanResults {
         Ok(images)
     }
 
-    /// The images in a manifest. Sources are not asked for the entries of an index.
+    /// The runnable images of `root`: the manifest itself, or the entries of an index. Sources are not asked for the
+    /// entries of an index.
     async fn runnables(&self, context: &RequestContext, root: &Digest) -> Result<Vec<Runnable>, Error> {
         let mut found = Vec::new();
         let mut walk = ImageWalk::new(root.clone());
@@ -169,7 +176,8 @@ impl ScanResults {
                             platforms.entry(entry.digest).or_insert_with(|| stated.to_string());
                         }
                     }
-                    // An entry beyond the limit of the walk counts as not scanned.
+                    // The walk visits a limited number of manifests. The first entry beyond that limit is reported as
+                    // not scanned.
                     for entry in entries_of(&index) {
                         let is_added = walk.add(&entry);
                         if !is_added && walk.check().is_err() {
@@ -181,6 +189,7 @@ impl ScanResults {
                 Ok(image) if self.classifier.is_runnable(context, &image).await => {
                     found.push(Runnable { digest, platform, descriptor: Some(describe(&image)) });
                 }
+                // Skip artifacts, including attestations that this node does not store.
                 Ok(_) => {}
                 Err(Error::ManifestUnknown) if platform.as_deref() == Some(NO_PLATFORM) => {}
                 Err(Error::ManifestUnknown) => found.push(Runnable { digest, platform, descriptor: None }),

@@ -1,4 +1,5 @@
-//! Backups: a snapshot of the metadata, for a caller that copies the blobs.
+//! Writes the metadata part of a backup: a snapshot of the *ledger*, which is the metadata database. The caller copies
+//! the blobs, unless they are stored in an object storage *bucket*.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -17,16 +18,16 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::stored::Stored;
 
-/// The file of a data directory whose random content ties it to its backups. The first backup creates it.
+/// The file with a random id that ties a data directory to its backups. The first backup creates the file.
 pub const REGISTRY_ID_FILE: &str = "id";
 
 /// The name of the job that writes the snapshot of a backup.
 pub const BACKUP_JOB: &str = "snapshot for a backup";
 
-/// Blobs that are read from the ledger at once.
+/// The number of blobs that are read from the ledger at once.
 const PAGE: usize = 1_000;
 
-/// Blobs that are looked up at the same time, because the bucket has not listed them.
+/// The number of concurrent lookups for blobs that are missing from the bucket's listing.
 const OPENED_AT_ONCE: usize = 32;
 
 /// The maximum number of missing blobs that are listed by digest.
@@ -35,9 +36,9 @@ const NAMED_MAX: usize = 10_000;
 /// The blobs of a snapshot that are neither in the bucket nor on the disk, or have another size there.
 #[derive(Debug, Default)]
 pub struct NotInBucket {
-    /// Their number.
+    /// The number of these blobs.
     pub count: u64,
-    /// The first of them.
+    /// The digests of the first `NAMED_MAX` of these blobs.
     pub digests: Vec<Digest>,
 }
 
@@ -48,13 +49,14 @@ impl Stored {
         !self.local.blobs.is_on_disk()
     }
 
-    /// Writes a snapshot of the ledger into `directory` and returns its number. An older snapshot there is deleted.
+    /// Writes a snapshot of the ledger into `directory` and returns the snapshot's log index. An older snapshot there
+    /// is deleted.
     ///
-    /// With a bucket, whose blobs the caller does not copy, it also returns the blobs that the bucket lacks.
-    /// `added_blobs` are the blobs that the caller gets from other members.
+    /// If there is a bucket, the blobs that are missing from it are returned too, because the caller does not copy the
+    /// bucket. `added_blobs` are the blobs that the caller gets from other members.
     ///
     /// # Errors
-    /// If the disk or the bucket fails, or the prefix belongs to another registry.
+    /// If the disk or the bucket fails, or the configured prefix in the bucket belongs to another registry.
     pub fn write_snapshot<'a>(
         &'a self,
         directory: PathBuf,
@@ -92,11 +94,13 @@ impl Stored {
         BackupTimes::read(&self.local.view()?)
     }
 
-    /// Records that a complete backup has ended, or, without `has_ended`, that no further backup is expected.
+    /// If `has_ended` is true, records that a complete backup has just ended. Otherwise records that no further backup
+    /// is expected.
     pub async fn note_backup(&self, has_ended: bool) -> Result<(), Error> {
         loop {
             let ended_ms = has_ended.then(|| self.local.runtime.clock.unix_ms());
             let change = BackupTimes::change(&self.local.view()?, ended_ms)?;
+            // Try again if the row was changed meanwhile.
             if self.local.change_rows(vec![change]).await? {
                 return Ok(());
             }

@@ -1,4 +1,7 @@
-//! The repositories of this node that a caller may see.
+//! Lists and searches the repositories that a caller may see.
+//!
+//! The names come from this node's *ledger* (its metadata database). A search also asks *sources*: other places with
+//! content, such as container engines and other nodes.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -14,11 +17,12 @@ use dockless_runtime::BoxFuture;
 
 use crate::stored::{Stored, name_cache};
 
-/// The maximum number of names that one request reads. Many names are read without being listed only if an access
-/// pattern begins with a star; 100,000 take about 0.1 s.
+/// The maximum number of names that one request reads. Reading 100,000 takes about 0.1 s.
+///
+/// A request skips many names only if one of the caller's access patterns begins with `*`.
 const NAMES_LOOKED_AT_MAX: usize = 100_000;
 
-/// Names that are read from the ledger at once.
+/// The number of names that are read from the ledger at once.
 const NAMES_AT_ONCE: usize = 1_000;
 
 impl Stored {
@@ -33,7 +37,7 @@ impl Stored {
         self.search_with(|kind| kind != SourceKind::Member, caller, terms, n, last)
     }
 
-    /// Searches the ledger, and the sources that are `asked`.
+    /// Searches the ledger, and the sources for whose kind `asked` returns true.
     pub fn search_with<'a>(
         &'a self,
         asked: fn(SourceKind) -> bool,
@@ -77,8 +81,10 @@ impl Stored {
         })
     }
 
-    /// One page of the repositories that [`Stored::search`] finds in the ledger, the largest first, after `last`: the
-    /// `next` of the page before. Reads the usage of every repository; 100,000 take about 50 ms.
+    /// One page of the repositories that [`Stored::search`] finds in the ledger, the largest first.
+    ///
+    /// `last` is the `next` value of the previous page, in the format `BYTES:NAME`. This reads the usage of every
+    /// repository, which takes about 50 ms for 100,000 repositories.
     pub fn largest<'a>(
         &'a self,
         caller: &'a Caller,
@@ -133,7 +139,8 @@ impl Stored {
         })
     }
 
-    /// One page of at most `limit` items (not 0) from the ledger.
+    /// One page of at most `limit` repositories from the ledger; `limit` must not be 0. The page ends early after about
+    /// `looked_at_max` names were read.
     pub fn catalog_page(
         &self,
         caller: &Caller,
@@ -148,6 +155,7 @@ impl Stored {
             caller,
             terms,
             items: Vec::new(),
+            // The extra item shows whether there is a next page.
             wanted: limit + 1,
             looked_at: 0,
             looked_at_max,
@@ -185,7 +193,7 @@ impl SearchTerms {
     }
 }
 
-/// The prefixes of all visible names, in byte order. None is a prefix of another.
+/// Prefixes that cover all names that the caller may see, in byte order. No prefix begins with another one.
 pub(crate) fn prefixes(caller: &Caller) -> Vec<String> {
     let mut prefixes = caller.visible_prefixes();
     prefixes.sort_unstable();
@@ -205,8 +213,8 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Collects visible names after `last` that begin with `prefix`. Returns the name at which it stopped if it had
-    /// read the maximum number of names.
+    /// Collects visible names after `last` that begin with `prefix`. If the walk stops because it has reached
+    /// `looked_at_max`, returns the last name that it read.
     fn walk(&mut self, prefix: &str, last: &str) -> Result<Option<String>, Error> {
         let mut after = prefix.to_owned();
         if last >= prefix {
@@ -214,7 +222,7 @@ impl Walk<'_> {
         } else if let Ok(name) = RepositoryName::parse(prefix)
             && self.view.usage(&name)?.manifests > 0
         {
-            // Lists begin after a name, so the name that equals the prefix is looked up by itself.
+            // Look up the name that equals the prefix separately, because the listing below begins after that name.
             self.examine(name);
         }
         while self.items.len() < self.wanted {

@@ -1,4 +1,7 @@
 //! The latest pushes and deletions that a caller may see.
+//!
+//! The changes come from the log of *commands*: numbered writes to this node's metadata, each of which may make several
+//! changes.
 
 use dockless_access::Caller;
 use dockless_local::Error;
@@ -10,19 +13,21 @@ use crate::stored::Stored;
 /// The maximum number of items of a page.
 const PAGE_MAX: usize = 1_000;
 
-/// Commands that are read at once, and for one page. Many are read without being listed only if most of them changed
-/// repositories that the caller may not see; 10,000 take some 10 ms.
+/// The number of commands that are read at once.
 const COMMANDS_AT_ONCE: usize = 500;
+/// The maximum number of commands that are read for one page. Reading 10,000 takes about 10 ms.
+///
+/// A page needs this many only if most commands changed repositories that the caller may not see.
 const COMMANDS_MAX: usize = 10_000;
 
 /// A push or deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastChange {
-    /// When it was, in milliseconds since 1970; `None` if an older release of this program made it.
+    /// When the change was made, in milliseconds since 1970; `None` if an older release of this program made it.
     pub at_ms: Option<u64>,
     /// What changed.
     pub change: ImageChange,
-    /// Who made it; `None` if the registry did, or if that is unknown.
+    /// The user who made the change; `None` if the registry itself made it, or if the user is unknown.
     pub user: Option<String>,
 }
 
@@ -31,13 +36,14 @@ pub struct PastChange {
 pub struct ChangesPage {
     /// The changes, newest first.
     pub changes: Vec<PastChange>,
-    /// If there are older changes, the `before` of the next page.
+    /// If there are older changes, the value to pass as `before` for the next page.
     pub next: Option<u64>,
 }
 
 impl Stored {
-    /// The latest changes before command `before` in repositories that the caller sees, about `n` of them: the changes
-    /// of one command are never separated.
+    /// The latest changes in repositories that the caller may see, from the commands before number `before`.
+    ///
+    /// Returns about `n` changes, because the changes of one command are never split between pages.
     ///
     /// A page can be short or empty although older changes follow.
     pub fn changes<'a>(

@@ -1,4 +1,5 @@
-//! Moves blobs between stores while the registry works.
+//! Moves blobs to the store that receives new blobs, for example from the disk to object storage. The registry keeps
+//! serving requests meanwhile.
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use crate::stored::Stored;
 /// The name of the job that moves blobs to another store.
 pub const MOVE_JOB: &str = "move of blobs";
 
-/// Blobs that are moved at the same time. Most are small, and each costs a few requests.
+/// The number of blobs that are moved at the same time. Most are small, and each costs a few requests.
 const AT_ONCE: usize = 8;
 
-/// Blobs that are read from the ledger at once.
+/// The number of blobs that are read from the ledger (the metadata database) at once.
 const PAGE: usize = 64;
 
 /// What a run moved.
@@ -24,7 +25,7 @@ const PAGE: usize = 64;
 pub struct Settled {
     /// Blobs that were moved.
     pub blobs: u64,
-    /// Their bytes.
+    /// The total size of the moved blobs.
     pub bytes: u64,
     /// Blobs that are damaged and stay where they are.
     pub damaged: u64,
@@ -35,7 +36,8 @@ pub struct Settled {
 }
 
 impl Stored {
-    /// Moves the blobs after `after` to the store that receives new blobs; stops after about `limit`.
+    /// Moves blobs to the store that receives new blobs. Begins behind the digest `after`, and stops when about the
+    /// time `limit` has passed.
     pub fn settle_blobs(
         &self,
         after: Option<Digest>,
@@ -72,6 +74,7 @@ impl Stored {
         })
     }
 
+    /// Moves one blob and returns its size; `None` if there was nothing to move.
     async fn settle_blob(&self, digest: Digest) -> Result<Option<u64>, StoreError> {
         // The lock keeps garbage collection from deleting the blob during the move.
         let _moving = self.local.file_lock(&digest).read().await;

@@ -19,13 +19,14 @@ use crate::stored::Stored;
 /// How long a result counts as recent.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// The maximum number of repositories that are checked for a blob. With more, the blob does not count as cached.
+/// The maximum number of a blob's holders (the repositories that have it) that are checked. A blob that reaches this
+/// limit does not count as cached.
 const HOLDERS_MAX: usize = 1_000;
 
-/// A kind of files.
+/// A kind of file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskContent {
-    /// The blobs of pushed images and objects, and of replicas.
+    /// The blobs of pushed images and S3 objects, and of replicas.
     Images,
     /// Blobs that no repository has.
     Unreferenced,
@@ -33,21 +34,21 @@ pub enum DiskContent {
     Transfers,
     /// The chunks and logs of volumes.
     Volumes,
-    /// The blobs of mirrored registries, and those for which other members of a swarm keep the replicas.
+    /// The blobs of mirrored registries, and cached blobs whose replicas are on other members of a swarm.
     CachedImages,
-    /// The span cache, with the layers of mounted images.
+    /// The cache of spans (parts of layers), including the layers of mounted images.
     Spans,
     /// Deltas between layers.
     Deltas,
     /// Layers that container engines exported.
     Exports,
-    /// The indexes of layers, and what verifies blobs.
+    /// The indexes of layers, and the checksums that verify blobs.
     Indexes,
-    /// The ledger and the log of a cluster.
+    /// The ledger (the metadata database), and the Raft log of a cluster.
     Ledger,
     /// Damaged files.
     Quarantine,
-    /// The file that keeps room for deletions.
+    /// The file that reserves space, so that deletions still work on a full disk.
     Ballast,
     /// Keys, logs, directories and files of other programs.
     Other,
@@ -73,7 +74,7 @@ impl DiskContent {
         }
     }
 
-    /// The kind of a path below the data directory; `None` for blobs, where the ledger decides.
+    /// The kind of a path below the data directory; `None` for a blob, whose kind must be looked up in the ledger.
     fn of(path: &Path) -> Option<Self> {
         let mut names = path.iter().map(|name| name.to_str().unwrap_or_default());
         Some(match (names.next().unwrap_or_default(), names.next().unwrap_or_default()) {
@@ -92,7 +93,7 @@ impl DiskContent {
     }
 }
 
-/// The bytes that each kind of files takes on the disk, in whole blocks.
+/// The bytes that each kind of file takes on the disk, in whole blocks.
 pub type DiskUsage = BTreeMap<DiskContent, u64>;
 
 /// The latest usage, with the time of its calculation.
@@ -111,8 +112,8 @@ impl Stored {
         })
     }
 
-    /// As [`Stored::disk_usage`], at most a minute old. Waits no longer than `wait`, and then returns an older result or
-    /// `None`.
+    /// Like [`Stored::disk_usage`], but reuses a result that is at most a minute old. If a new measurement takes longer
+    /// than `wait`, returns an older result or `None`.
     pub fn recent_disk_usage(&self, wait: Duration) -> BoxFuture<'_, Result<Option<DiskUsage>, Error>> {
         Box::pin(async move {
             let clock = &*self.local.runtime.clock;
@@ -123,6 +124,7 @@ impl Stored {
             let this = self.clone();
             let recent = self.usage.clone();
             let calculating = self.local.detached("disk usage", async move {
+                // If another measurement is running, fall back to the older result.
                 let Ok(_calculating) = recent.calculating.try_lock() else { return Ok(None) };
                 let usage = this.disk_usage().await?;
                 let known = Some((this.local.runtime.clock.monotonic(), usage.clone()));
@@ -156,7 +158,8 @@ impl Stored {
                     continue;
                 }
                 let kind = match DiskContent::of(&path) {
-                    // An empty directory must not be reported as damaged blobs or unfinished uploads.
+                    // Count directories as `Other`, so that an empty one is not reported as damaged blobs or unfinished
+                    // uploads.
                     _ if entry.is_dir => DiskContent::Other,
                     Some(kind) => kind,
                     None => self.kind_of_blob(&view, &path, &mut cached)?,
@@ -200,7 +203,7 @@ impl Stored {
     }
 }
 
-/// Treats a missing or forbidden path as empty: files are deleted meanwhile, and `lost+found` belongs to root.
+/// Treats a missing or forbidden path as empty: files may be deleted during the walk, and `lost+found` belongs to root.
 fn unless_gone<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
@@ -210,8 +213,10 @@ fn unless_gone<T: Default>(result: io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// The mounts of volumes and images below `data`, relative to it. The node serves them, and must not wait for itself. A
-/// disk that is mounted directly in `data` is not among them.
+/// The mount points of volumes and images below `data`, as relative paths.
+///
+/// The walk skips them, because this node serves these file systems and must not wait for itself. A mount point
+/// directly in `data` is a disk, and is not returned.
 fn mounts_below(disk: &dyn Disk, data: &Path) -> HashSet<PathBuf> {
     let table = MountTable::read(disk).unwrap_or_default();
     let data = resolve_links(data);

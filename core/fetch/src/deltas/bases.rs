@@ -1,4 +1,5 @@
-//! Chooses the bases for a delta: guesses from manifests which layers resemble a new layer.
+//! Chooses the bases for a delta. A delta rebuilds a new layer (the target) from a similar layer (the base). This
+//! module guesses from manifests which layers are similar.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -15,21 +16,22 @@ use super::Deltas;
 /// The number of tags, newest first, whose images are searched.
 const TAGS_MAX: usize = 64;
 
-/// The most manifests that are looked at for these tags, and again for images without a tag.
+/// The maximum number of manifests that are examined for these tags. The same number of manifests is then examined
+/// regardless of tags, to find untagged images.
 const MANIFESTS_MAX: usize = 256;
 
-/// The largest manifest that is read: that of an image has a few KiB.
+/// The maximum size of a manifest that is read. An image manifest has a few KiB.
 const MANIFEST_BYTES_MAX: u64 = 64 << 10;
 
 /// The maximum number of manifests that are read to find the media type of a layer.
 const PARENTS_MAX: usize = 16;
 
-/// A base is at most this many times larger or smaller than its target. A larger base takes longer to index than it
-/// saves.
+/// A base is at most this many times larger or smaller than its target. Indexing a larger base would take more time
+/// than the delta saves.
 const SIZE_FACTOR_MAX: u64 = 8;
 
 /// The layers of `earlier` images from which `layer` of the image `new` may be patched, the most promising first. Each
-/// earlier image comes with its time in any unit.
+/// earlier image comes with a timestamp in any unit.
 ///
 /// A rebuilt layer keeps its position, counted from either end, and roughly its size. Among the layers that match, the
 /// newest has changed least, and other nodes probably choose it as their base too.
@@ -68,7 +70,7 @@ pub fn similar_layers(
     ranked.into_iter().filter(|(_, base)| seen.insert(&base.digest)).map(|(_, base)| base.clone()).collect()
 }
 
-/// Whether a layer may be part of a delta. An encrypted layer may not, because a delta reveals both of its layers.
+/// Whether a layer may be part of a delta. Encrypted layers are excluded, because a delta reveals both of its layers.
 fn is_patchable(layer: &Descriptor) -> bool {
     layer.media_type.contains(".tar") && !is_encrypted(&layer.media_type)
 }
@@ -132,7 +134,7 @@ impl Deltas {
     }
 }
 
-/// Images of a repository, each with the time of its tag, or 0.
+/// Images of a repository, each with the time of its tag. An image that was not found through a tag has the time 0.
 fn earlier_images(view: &View, repository: &RepositoryName) -> Result<Vec<(u64, ImageManifest)>, Error> {
     let mut tags = view.tag_times(repository)?;
     tags.sort_by_key(|(time, _)| Reverse(*time));
@@ -154,6 +156,7 @@ fn earlier_images(view: &View, repository: &RepositoryName) -> Result<Vec<(u64, 
     Ok(images)
 }
 
+/// Reads an image manifest; `None` if it is missing, too large, an index, or cannot be parsed.
 fn image(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<Option<ImageManifest>, Error> {
     let head = view.manifest_head(repository, digest)?;
     if head.is_none_or(|head| head.size > MANIFEST_BYTES_MAX || media_type::is_index(&head.media_type)) {

@@ -1,5 +1,7 @@
-//! The disk cache of deltas: one file for each pair of layers, evicted when the space is needed. The layers that an
-//! agent keeps as [bases](super::pushed) are stored here too.
+//! The disk cache of deltas: one file for each pair of layers, evicted when the space is needed. A delta rebuilds a
+//! target layer from a base layer. It consists of *windows*, each of which rebuilds one range of the target.
+//!
+//! An agent (a cache in front of a cluster) also stores here the pushed layers that it keeps as [bases](super::pushed).
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -17,8 +19,7 @@ use dockless_runtime::{
 
 use super::{DELTA_WINDOWS_MAX, Pair, RESPONSE_BYTES};
 
-/// How long a delta is kept. A release has reached most nodes by then, and the delta is made again for a node that asks
-/// later.
+/// How long a delta is kept. Most nodes have pulled a new image by then. If a node asks later, the delta is made again.
 const KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
 
 /// How often old deltas, and those of deleted layers, are removed.
@@ -27,13 +28,16 @@ const TRIM_EVERY: Duration = Duration::from_secs(10 * 60);
 /// The extension of [`Stage::Pushed`].
 const PUSHED: &str = ".pushed";
 
-/// The state of a delta, which is the extension of its file.
+/// The state of a delta, which determines the extension of its file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
+    /// This node is encoding the delta.
     Making,
+    /// The file is being received.
     Arriving,
     Complete,
-    /// The file is not a delta but the layer `target` itself. `base` identifies its repository.
+    /// The file is not a delta but a whole pushed layer. In its `Pair`, `target` is the layer's digest and `base`
+    /// identifies the repository.
     Pushed,
 }
 
@@ -43,7 +47,7 @@ pub(crate) struct DeltaCache {
     directory: PathBuf,
 }
 
-/// A delta that is being written. Its file is removed if it is dropped unfinished.
+/// A delta that is being written. Dropping an unfinished writer removes the file.
 pub(crate) struct DeltaWriter {
     cache: Arc<DeltaCache>,
     pair: Pair,
@@ -93,7 +97,8 @@ impl DeltaCache {
         self.on_disk(move |disk| disk.stat(&path)).await.is_ok()
     }
 
-    /// The windows from the one that covers `offset` on; `None` if there are none yet. A damaged file is removed.
+    /// Reads windows, starting with the one that covers `offset` in a target of `size` bytes; `None` if there are none
+    /// yet. A damaged file is removed.
     pub(super) async fn read(&self, pair: &Pair, stage: Stage, size: u64, offset: u64) -> Option<Bytes> {
         let path = self.path(pair, stage);
         let read = move |disk: &dyn Disk| {
@@ -155,7 +160,7 @@ impl DeltaCache {
         removed.is_ok()
     }
 
-    /// The files; none if the directory cannot be read, as before the first delta.
+    /// Lists the cached files. The list is empty if the directory cannot be read, for example before the first delta.
     async fn list(&self) -> Vec<CacheFile> {
         let directory = self.directory.clone();
         let list = move |disk: &dyn Disk| {
@@ -186,13 +191,14 @@ impl CacheFile {
         self.path.to_str().is_some_and(|path| path.ends_with(suffix))
     }
 
+    /// Parses the target's digest from the file name, which is `ALGORITHM-TARGET_HEX-BASE_HEX` and an extension.
     fn target(&self) -> Option<Digest> {
         let (target, _base) = self.path.file_name()?.to_str()?.rsplit_once('-')?;
         Digest::parse(&target.replacen('-', ":", 1)).ok()
     }
 }
 
-/// Reads and verifies the complete windows from the one that covers `offset` on, for one response.
+/// Reads and verifies the complete windows for one response, starting with the window that covers `offset`.
 fn read_windows(file: &dyn DiskFile, size: u64, offset: u64) -> io::Result<Vec<u8>> {
     let length = file.stat()?.size;
     let mut at = 0;
@@ -218,7 +224,7 @@ fn read_windows(file: &dyn DiskFile, size: u64, offset: u64) -> io::Result<Vec<u
 }
 
 impl DeltaWriter {
-    /// Appends a window. `StorageFull` if caches have no room.
+    /// Appends a window. Fails with `StorageFull` if the disk has no room for cached content.
     pub(crate) async fn append(&mut self, window: Vec<u8>) -> io::Result<()> {
         let allocation = self.cache.runtime.budget.allocate(Priority::Cache, window.len() as u64).await?;
         let file = self.file.clone();
@@ -267,7 +273,8 @@ impl Evictable for DeltaCache {
     }
 }
 
-/// Removes what an earlier run has left unfinished, and then regularly the deltas that are old or whose layer is gone.
+/// Removes the unfinished files of an earlier run. Then regularly removes old files, and deltas whose target layer is
+/// gone.
 pub(crate) async fn trim(local: Weak<LocalStorage>, cache: Arc<DeltaCache>, stopping: Shutdown) {
     cache.remove_if(|file| !file.is_complete()).await;
     let clock = &cache.runtime.clock;

@@ -1,4 +1,6 @@
 //! Measures a network link, and decides whether it is slow enough for a delta to save time. No I/O and no clock.
+//!
+//! A delta is the difference between a layer and a similar layer that the receiver already has.
 
 use std::time::Duration;
 
@@ -10,22 +12,26 @@ pub(crate) const SLOW_RATE: u64 = 8_000_000;
 /// The duration of a sample. A measurement takes two samples, during which the layer is sent without a delta.
 const SAMPLE: Duration = Duration::from_millis(200);
 
-/// How long a fast sample counts. A pause of the sender or its disk does not make a link slow.
+/// How long a link counts as fast after a fast sample, so that a pause of the sender or its disk does not make the link
+/// look slow.
 const FAST_HOLDS: Duration = Duration::from_secs(5);
 
-/// On a link that is known to be slow, a layer gets a delta if it has this size and would take this long. Asking costs
-/// a few round trips.
+/// On a link that is known to be slow, a layer of at least this size may be requested as a delta at once. Smaller
+/// layers are not worth the round trips of the request.
 const AT_ONCE_BYTES_MIN: u64 = 128 << 10;
+/// A layer is requested as a delta at once only if its plain transfer would take at least this long.
 const AT_ONCE_TIME_MIN: Duration = Duration::from_millis(200);
 
 /// After this many layers without a measurement, the link is measured again, because it may have become fast.
 const USES_MAX: u32 = 16;
 
-/// A whole transfer needs this many bytes to prove a link fast, and must last `TRANSFER_TIME_MIN` to prove it slow.
+/// A transfer needs at least this many bytes to prove that a link is fast.
 const TRANSFER_BYTES_MIN: u64 = 1 << 20;
+/// A transfer must last at least this long to prove that a link is slow.
 const TRANSFER_TIME_MIN: Duration = Duration::from_millis(500);
 
-/// A shorter wait for a delta never pauses deltas: it says little about how long a delta takes to make.
+/// Waiting for a delta for less than this time never pauses deltas, because such a short wait says little about how
+/// long a delta takes to make.
 const WAIT_MIN: Duration = Duration::from_secs(2);
 
 /// How long deltas are paused after a delta did not save time.
@@ -50,7 +56,7 @@ pub struct LinkMemory(Mutex<Known>);
 #[derive(Default)]
 struct Known {
     speed: LinkSpeed,
-    /// The layers that have relied on `speed` since it was measured.
+    /// The number of layers that have relied on `speed` since it was measured.
     uses: u32,
     paused_until: Duration,
 }
@@ -77,7 +83,7 @@ impl LinkMemory {
         }
     }
 
-    /// Marks the link as fast if it has carried enough bytes in the time `took`. Returns whether it has.
+    /// Marks the link as fast if it has carried enough bytes in the time `took`. Returns true in that case.
     pub fn note_burst(&self, bytes: u64, took: Duration) -> bool {
         let is_fast = bytes >= TRANSFER_BYTES_MIN && time_for(bytes, SLOW_RATE) >= took;
         if is_fast {
@@ -94,7 +100,7 @@ impl LinkMemory {
         }
     }
 
-    /// The rate of the link, if a layer of this size should be a delta from its first byte.
+    /// The rate of the link, if a layer of this size should be requested as a delta at once, without a new measurement.
     pub fn rate_for_delta(&self, now: Duration, size: u64) -> Option<u64> {
         let mut known = self.0.lock();
         let LinkSpeed::Slow(rate) = known.speed else { return None };
@@ -134,11 +140,11 @@ fn time_for(bytes: u64, rate: u64) -> Duration {
 /// The latest samples of a link. Times are those of the runtime's monotonic clock.
 #[derive(Default)]
 pub struct LinkSamples {
-    /// When the current sample began, and the bytes by then.
+    /// When the current sample began, and the total number of bytes received at that time.
     began: Option<(Duration, u64)>,
     /// How long the node itself has delayed the download during the current sample.
     held_up: Duration,
-    /// The rate of the previous sample.
+    /// The rate of the last finished sample; `None` if there is none, or if this node delayed it.
     latest: Option<u64>,
     fast_until: Duration,
 }
@@ -149,7 +155,8 @@ impl LinkSamples {
         self.held_up += time;
     }
 
-    /// Records that the node has received `total` bytes so far. Returns the rate if a sample ends that shows a slow link.
+    /// Records that the node has received `total` bytes so far. If this ends a sample and the link has proved slow,
+    /// returns the link's rate.
     pub fn record(&mut self, now: Duration, total: u64) -> Option<u64> {
         let (since, before) = *self.began.get_or_insert((now, total));
         let took = now.saturating_sub(since);
@@ -162,13 +169,15 @@ impl LinkSamples {
             self.fast_until = now + FAST_HOLDS;
         }
 
-        // A sample counts only if the link was the limit, and not this node. It takes two such samples in a row.
+        // A sample counts only if the link was the limit, and not this node. Two such samples in a row are needed to
+        // call the link slow.
         let held_up = std::mem::take(&mut self.held_up);
         let is_limited_by_link = held_up < took / 4;
         let earlier = self.latest;
         self.latest = is_limited_by_link.then_some(current);
         let earlier = earlier?;
-        // A rate that still rises is not the link's: TCP slow start doubles the rate with each round trip.
+        // A rate that still rises is not yet the limit of the link: TCP slow start doubles the rate with each round
+        // trip.
         let is_steady = current <= earlier + earlier / 2;
         let rate = earlier.midpoint(current);
         let is_slow = is_limited_by_link && is_steady && rate > 0 && !self.was_fast(now);

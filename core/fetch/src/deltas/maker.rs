@@ -1,4 +1,7 @@
 //! Answers requests for deltas, and makes each delta once.
+//!
+//! A delta rebuilds a target layer from a similar base layer; the two layers are a *pair*. The delta consists of
+//! *windows*, each of which rebuilds one range of the target. Windows can be sent before the delta is complete.
 
 use std::collections::HashMap;
 use std::io;
@@ -24,24 +27,27 @@ const RUNNING_MAX: usize = 2;
 /// The maximum number of deltas that are being made or are queued. Further requests are declined.
 const QUEUED_MAX: usize = 16;
 
-/// How long a request waits for windows, and how often it looks for them.
+/// How long a request waits for windows.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The polling interval of a waiting request.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// A delta is offered once it has saved this percentage of its layer, or [`SAVED_BYTES_MIN`].
+/// A delta is offered to receivers once it has saved this percentage of its layer's size.
 const SAVED_PERCENT_MIN: u64 = 30;
+/// A delta that has saved this many bytes is offered even if it is below `SAVED_PERCENT_MIN`.
 const SAVED_BYTES_MIN: u64 = 32 << 20;
 
 /// A delta is discarded if it has not saved enough within this many bytes of the layer.
 const TRIED_BYTES_MAX: u64 = 512 << 20;
 
-/// How long a pair is declined after its delta has saved too little, and after a failure such as a full disk.
+/// How long a pair is declined after its delta has saved too little.
 const DISCARDED_FOR: Duration = Duration::from_secs(24 * 3_600);
+/// How long a pair is declined after a failure such as a full disk.
 const FAILED_FOR: Duration = Duration::from_secs(60);
 
 /// Tracks the deltas that are being made, and the pairs of layers for which that failed or saved too little.
 pub(super) struct Maker {
-    /// The deltas in progress, each with whether it has saved enough to be offered already.
+    /// The deltas in progress. The value is true once a delta has saved enough to be offered.
     making: Mutex<HashMap<Pair, bool>>,
     declined_until: Lru<Pair, Duration>,
     permits: Semaphore,
@@ -76,7 +82,7 @@ impl Maker {
 }
 
 impl Deltas {
-    /// Answers a request whose caller may read the layer and all bases.
+    /// Answers a request for a delta. The caller must have checked that the requester may read the layer and all bases.
     pub async fn answer(self: &Arc<Self>, request: &DeltaRequest) -> Result<DeltaAnswer<Bytes>, Error> {
         let DeltaRequest { repository, digest, offset, .. } = request;
         let maker = &self.maker;
@@ -85,6 +91,7 @@ impl Deltas {
         };
         let clock = &self.local.runtime.clock;
         let until = clock.monotonic() + WAIT_MAX;
+        // If this node may itself be receiving the layer as a delta, wait until the layer is stored.
         while self.is_expected(repository, digest) && self.local.blob_size(repository, digest).is_err() {
             if clock.monotonic() >= until {
                 return Ok(DeltaAnswer::Pending);
@@ -116,7 +123,8 @@ impl Deltas {
         }
     }
 
-    /// Chooses the first base whose delta is cached or in progress, or else the first usable base not declined lately.
+    /// Chooses the first base whose delta is cached or in progress. Otherwise chooses the first usable base that was
+    /// not declined recently.
     async fn choose_pair(
         &self,
         cache: &DeltaCache,
@@ -145,6 +153,7 @@ impl Deltas {
         self.maker.declined_until.get(pair).is_some_and(|until| self.local.runtime.clock.monotonic() < until)
     }
 
+    /// Starts to make a delta in the background, unless the queue is full or the pair was declined recently.
     fn begin_delta(
         self: &Arc<Self>,
         cache: &Arc<DeltaCache>,

@@ -1,5 +1,6 @@
-//! Keeps the layers that clients push through an agent (a cache in front of a cluster). They serve as bases, so that
-//! the agent can forward the next push as a delta.
+//! Keeps the layers that clients push through an agent (a cache in front of a cluster). The agent can then forward the
+//! next push as a delta: the difference from such an earlier layer, its *base*. A delta consists of *windows*, each of
+//! which rebuilds one range of the new layer.
 //!
 //! These layers are files in the delta cache, not blobs. They are never served, and a damaged file only produces delta
 //! windows that the cluster refuses.
@@ -45,7 +46,7 @@ pub struct IncomingLayer {
     length: u64,
 }
 
-/// Makes the delta to an [`IncomingLayer`] while the layer arrives.
+/// Encodes an [`IncomingLayer`] as a delta while the layer arrives.
 pub struct LayerDelta {
     layers: PushedLayers,
     base: Base,
@@ -72,6 +73,7 @@ impl Deltas {
 }
 
 impl PushedLayers {
+    /// The cache key of a pushed layer. The `base` field holds the repository's id instead of a layer.
     fn pair(&self, target: Digest) -> Pair {
         Pair { base: self.owner.clone(), target }
     }
@@ -89,7 +91,8 @@ impl PushedLayers {
         }
         if let Some(size) = size {
             bases.retain(|(_, base_size)| have_similar_sizes(*base_size, size));
-            // Sort in steps of 1% of the size. Within a step the newest stays first, since it has changed least.
+            // Sort by the difference in size, in steps of 1%. Within a step the newest layer stays first, because it
+            // probably differs least from the new one.
             bases.sort_by_key(|(_, base_size)| base_size.abs_diff(size) / (size / 100).max(1));
         }
         bases
@@ -97,6 +100,7 @@ impl PushedLayers {
 
     /// Begins to write a layer; `None` if the disk has no room for it.
     pub async fn receive(&self) -> Option<IncomingLayer> {
+        // Use a random file name, because the layer's digest is not known yet.
         let name = Digest::sha256(hex_id(&*self.deltas.local.runtime.entropy, 16).as_bytes());
         let writer = self.cache.create(&self.pair(name), Stage::Arriving).await.ok()?;
         Some(IncomingLayer {
@@ -119,12 +123,13 @@ impl PushedLayers {
         Some(LayerDelta { layers: self.clone(), base, encoder })
     }
 
-    /// Counts a sent delta and the bytes that it has saved in the metrics.
+    /// Updates the metrics for a sent delta that has saved `saved` bytes.
     pub fn note_sent(&self, saved: u64) {
         self.deltas.count(DeltaEvent::Made);
         self.deltas.saved_bytes.inc_by(saved);
     }
 
+    /// Reads `ranges` of a file, and appends them to `bytes`.
     async fn read(
         &self,
         file: Arc<dyn DiskFile>,
@@ -150,7 +155,7 @@ impl IncomingLayer {
         self.length
     }
 
-    /// Appends bytes. After a failure, only the bytes before can be read.
+    /// Appends bytes. After a failure, only the bytes of earlier calls can be read.
     ///
     /// # Errors
     /// If caches have no room, or the disk fails.
@@ -179,7 +184,8 @@ impl IncomingLayer {
 }
 
 impl LayerDelta {
-    /// The length that the layer must have for the next step; `None` after the last window, or a failure.
+    /// The number of bytes of the layer that must have arrived before the next step; `None` after the last window or
+    /// after a failure.
     #[must_use]
     pub fn needs(&self) -> Option<u64> {
         let Wanted { input, ranges } = self.encoder.as_ref()?.wanted()?;
@@ -189,7 +195,7 @@ impl LayerDelta {
         }
     }
 
-    /// Runs the next step of the encoder. Returns a window if one is ready, and the layer offset at which it ends.
+    /// Runs the next step of the encoder. If a window is ready, returns it with the layer offset at which it ends.
     pub async fn advance(&mut self, layer: &IncomingLayer) -> Option<(Vec<u8>, u64)> {
         let mut encoder = self.encoder.take()?;
         let layers = &self.layers;

@@ -1,4 +1,5 @@
-//! Decides when a download on a slow link changes to a delta.
+//! Decides when a download on a slow link changes to a delta. A delta rebuilds the layer from a similar layer on this
+//! node, its *base*. It consists of *windows*, each of which rebuilds one range of the layer.
 //!
 //! Every download begins with the layer itself, so a fast link never waits for anything. If the link turns out to be
 //! slow, its sender is asked for a delta, which the download then [`receive`]s from the byte that it has reached. An
@@ -29,21 +30,24 @@ const REST_MIN: Duration = Duration::from_secs(1);
 /// The back-off after a sender has declined, perhaps because it is still receiving the layer. It doubles each time.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// How long an exchange of pieces is paused while the delta is made. After ten seconds it would count as stalled.
+/// How long an exchange of pieces is paused while the delta is made. After ten seconds the exchange would count as
+/// stalled.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 /// A node leaves an exchange with other receivers only if the layer is at least this many times larger than the delta.
+///
 /// To spread pieces, each node sends one copy; to spread a delta, a node sends several.
 const SHARED_PART: u64 = 10;
 
-/// Another sender must be this many times faster than the link was, to beat a delta.
+/// To replace a delta, another sender must be this many times faster than the measured rate of the link.
 const BEATING_FACTOR: u64 = 8;
 
 /// A snapshot of a running download.
 pub(super) struct Status<'a> {
     pub(super) now: Duration,
-    /// The position of its source, and the name of the sender.
+    /// The position of the download's source in the list of sources.
     pub(super) source: usize,
+    /// The name of the source's node that sends the layer.
     pub(super) sender: &'a Arc<str>,
     /// The file in which the pieces arrive, while the download is an exchange.
     pub(super) file: Option<&'a Weak<dyn ArrivingFile>>,
@@ -63,10 +67,13 @@ pub(crate) struct DeltaSwitch {
     /// Counts the bytes of the delta, so that the transfer does not count as stalled.
     pub(super) arrived: Arc<AtomicU64>,
     link: LinkSamples,
-    /// What is known of the link to the sender, once the download has been observed. Nothing is kept for members.
+    /// What is known of the link to the sender, once the download has been observed. It outlives the download only if
+    /// the sender is an upstream registry.
     memory: Option<Arc<LinkMemory>>,
-    /// The latest rate that has shown a slow link, or the one at which the sender was asked; 0 if there was none.
+    /// The latest rate that showed the link to be slow, in bytes per second; 0 if there is none. It is not updated once
+    /// a delta was requested.
     link_rate: u64,
+    /// Whether an earlier attempt found no base on this node.
     lacks_base: bool,
     state: State,
     retry_after: Duration,
@@ -79,6 +86,7 @@ enum State {
     Measuring(Duration),
     Asking(Shared<BoxFuture<'static, Offer>>),
     Receiving,
+    /// This download makes no further attempt to get a delta.
     Over,
 }
 
@@ -131,8 +139,9 @@ impl DeltaSwitch {
         }
         let is_long = remembered.is_some() || rest / link_rate >= REST_MIN.as_secs();
         let memory = memory.clone();
-        // An exchange falls silent while the member that fetches for all waits for a delta. A node without a base then
-        // asks too, only so that it waits with that member instead of turning to the distant sender itself.
+        // In an exchange, one member fetches the layer from the distant sender for all members. While that member waits
+        // for a delta, no pieces arrive. A node without a base then requests a delta too, but only in order to wait
+        // instead of turning to the distant sender itself.
         let is_silent_exchange = status.file.is_some() && self.link.is_silent();
         let has_reason = !self.lacks_base || is_silent_exchange;
         let is_unsupported =
@@ -166,7 +175,8 @@ impl DeltaSwitch {
         if let State::Asking(answer) = &self.state { Some(answer.clone()) } else { None }
     }
 
-    /// The bytes of the layer from `offset` on, if the download changes to the delta.
+    /// Handles the sender's answer. If the download changes to the delta, returns the bytes of the layer from `offset`
+    /// on.
     pub(super) fn accept(&mut self, offer: Offer, now: Duration, offset: u64) -> Option<BlobStream> {
         match offer {
             Ok((download, batch)) if !self.link.was_fast(now) => {
@@ -203,8 +213,8 @@ impl DeltaSwitch {
         self.expected = None;
     }
 
-    /// The minimum rate that another sender needs to take over. Without it, any sender would beat a delta that is still
-    /// being made and so sends nothing.
+    /// The minimum rate that another sender needs to take over. Without this minimum, any sender would beat a delta
+    /// that is still being made and so sends nothing.
     pub(super) fn rate_to_beat(&self) -> u64 {
         if matches!(self.state, State::Asking(_) | State::Receiving) {
             self.link_rate * BEATING_FACTOR
@@ -213,7 +223,7 @@ impl DeltaSwitch {
         }
     }
 
-    /// Whether trials of other senders could pay for the bytes that they cost.
+    /// Whether it is worth measuring other senders, although such trials cost bandwidth.
     pub(super) fn allows_trials(&self) -> bool {
         self.rate_to_beat() < SLOW_RATE
     }
@@ -223,7 +233,8 @@ impl DeltaSwitch {
 /// promised. An exchange cannot be resumed, so it switches only when windows have arrived.
 async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>, lacks_base: bool) -> Offer {
     if lacks_base {
-        // The sender answers once its own delta has arrived.
+        // This request only waits: the sender answers once its own delta has arrived. No windows can be used without a
+        // base.
         download.next_batch().await?;
         return Err(DeltaFailure::Unrequested);
     }
@@ -238,6 +249,7 @@ async fn ask(mut download: DeltaDownload, file: Option<Weak<dyn ArrivingFile>>, 
         return Ok((download, Batch::default()));
     };
     let is_shared = || file.upgrade().is_some_and(|file| file.received_by_neighbours() > 0);
+    // Pause the exchange while the delta is made, unless other nodes are receiving pieces too.
     let pause = (!is_shared()).then(|| Pause::begin(&file));
     let clock = download.deltas.local.runtime.clock.clone();
     let batch = {

@@ -1,4 +1,7 @@
-//! Chooses the sender at which a blob download continues, after its sender has failed or while it is slow.
+//! Chooses another sender for a blob download when the current sender has failed or is slow.
+//!
+//! A *source* is a place that has content, such as a swarm or an upstream registry. It is identified by its position in
+//! `sources`. A *sender* is one node of a source.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use crate::sources::tracked::TrackedSource;
 /// The pause before all senders of a source are asked again.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// The number of senders of one source that are tried against a slow one.
+/// The number of senders of one source that are tried as replacements for a slow sender.
 const SENDERS_TRIED: usize = 2;
 
 /// What a download needs to find another sender for its blob.
@@ -30,15 +33,16 @@ pub(crate) struct Failover {
 }
 
 impl Failover {
-    /// The sources whose senders are tried against a slow sender of the source `current`, in order.
+    /// The sources to try, in order, when a sender of the source `current` is slow. Each source is listed once for each
+    /// sender to try.
     pub(super) fn candidates(&self, current: usize, is_exchange: bool) -> VecDeque<usize> {
         let key = LookupKey::blob(&self.context, &self.digest);
         let selection = Selection::of(&self.sources, &key, self.clock.monotonic());
         let sources = selection.candidates.iter().map(|candidate| candidate.source);
         let mut sources: Vec<usize> =
             sources.filter(|source| !self.sources[*source].source.is_private()).collect();
-        // An exchange of pieces has asked the members already, so its source goes last. Otherwise keep the order of the
-        // lookup, which spares the upstream registry.
+        // If the download is an exchange of pieces among swarm members, it has asked these members already, so its
+        // source goes last. Otherwise keep the usual order of the sources, which spares the upstream registry.
         sources.sort_by_key(|source| is_exchange && *source == current);
         sources.into_iter().flat_map(|source| [source; SENDERS_TRIED]).collect()
     }
@@ -70,8 +74,8 @@ impl Failover {
                     Ok(None) | Err(_) => {}
                 }
             }
-            // Ask only later sources: the earlier ones lacked the blob, and a member may be receiving it from this
-            // node.
+            // Ask only later sources: the earlier ones lacked the blob, and a swarm member among them may now be
+            // receiving it from this node.
             if is_first_round {
                 is_first_round = false;
                 let rank = |source: usize| (self.sources[source].traits.kind, source);

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time over which the rate of the node is measured. A download is watched for as long before a trial.
+/// The time over which the rate of the node is measured. A download also runs for this long before its first trial.
 const WINDOW: Duration = Duration::from_secs(2);
 
 /// Bytes that arrive within this time are recorded together.
@@ -25,12 +25,12 @@ const ASSUMED_RATE: u64 = 4 << 20;
 /// A rate is slow if it is this many times below the expected rate. The rates of busy swarms vary by less.
 const SLOW_PART: u64 = 8;
 
-/// A sender wins if it exceeds this multiple of the rate before the trial, which is impossible if the link is the
-/// limit.
+/// A sender wins a trial if it is more than this many times faster than the rate before the trial. That is impossible
+/// if the node's own link is the limit.
 const WINNING_FACTOR: u64 = 2;
 
-/// In this time, the expected rate halves or doubles towards `ASSUMED_RATE`. So after trials that found nothing better,
-/// the next ones follow in a minute.
+/// Each time this period passes, the expected rate halves or doubles towards `ASSUMED_RATE`. So if trials found no
+/// faster sender, the next trials follow after a minute.
 const EXPECTATION_HOLDS: Duration = Duration::from_secs(20);
 
 /// The longest time that one download's trials block those of other downloads, in case its client stops reading.
@@ -39,18 +39,21 @@ const TRIALS_MAX: Duration = Duration::from_secs(10);
 /// How long a download waits after its trials before it begins new ones.
 const RETRIED_AFTER: Duration = Duration::from_secs(5);
 
-/// How long a download may get almost nothing while others use the link. In an exchange of pieces, layers wait for
-/// their turn; a download with its own connection gets its share at once.
+/// Replaces `TURN` in an exchange of pieces, where layers have to wait for their turn.
 const TURN_IN_EXCHANGE: Duration = Duration::from_secs(90);
+/// How long a download may get almost nothing while others use the link. The time is short, because a download with its
+/// own connection should get its share at once.
 const TURN: Duration = Duration::from_secs(10);
 
 /// A download gets almost nothing if its rate is this many times below the total rate of the node.
 const STARVED_PART: u64 = 64;
 
-/// How long the first bytes may take before a slow sender wins. Another member may be fetching the first piece.
+/// How long an exchange may wait for its first bytes before even a slow sender wins against it. Another member may be
+/// fetching the first piece.
 const BEGUN_WITHIN: Duration = Duration::from_secs(10);
 
-/// For this long after a sender has lost, each download from it begins with a trial of other senders.
+/// For this long after a sender was replaced by a faster one, each download from it begins with a trial of other
+/// senders.
 const LOSS_HOLDS: Duration = Duration::from_secs(30);
 
 /// The maximum number of senders that are remembered as having lost.
@@ -59,14 +62,15 @@ const LOSERS_MAX: usize = 64;
 /// What a node knows about the speed of its link and of its senders.
 #[derive(Default)]
 pub(crate) struct Pace {
-    /// The bytes of all downloads, by slot.
+    /// The bytes of all downloads for each recent `SLOT`, with the start time of the slot.
     received: VecDeque<(Duration, u64)>,
-    /// The sum of all that was ever recorded.
+    /// The total number of bytes that were ever recorded.
     pub(super) total: u64,
     /// The rate that the link was last seen to be capable of, and when.
     capacity: Option<(Duration, u64)>,
     /// When the next trial may begin. Trials run one at a time, so that they do not measure each other.
     trial_until: Duration,
+    /// The senders that were recently replaced by faster ones, each with the time, newest first.
     losers: VecDeque<(Duration, Arc<str>)>,
 }
 
@@ -76,10 +80,11 @@ pub(super) struct SenderProgress {
     is_exchange: bool,
     began: Duration,
     bytes: u64,
-    /// When the download last had its share of the link, and its bytes by then.
+    /// When the download last had its share of the link.
     served_at: Duration,
+    /// The value of `bytes` at `served_at`.
     served_bytes: u64,
-    /// No trial begins earlier.
+    /// The download's own rate causes no trial before this time.
     judged_from: Duration,
     /// Whether the download has had a trial against this sender.
     was_tried: bool,
@@ -90,7 +95,8 @@ pub(super) struct SenderProgress {
 pub(super) struct Trial {
     /// The rate to beat.
     baseline: u64,
-    /// Whether the download itself was slow, and not only an earlier one from its sender.
+    /// True if this download was measured as slow. False if the trial runs only because the sender was slow in an
+    /// earlier download.
     is_measured: bool,
 }
 
@@ -144,8 +150,10 @@ impl SenderProgress {
 }
 
 impl Pace {
-    /// Records the bytes that a download has received, and the average that its neighbours in an exchange have
-    /// received. While the neighbours make progress, the turn of this node is coming.
+    /// Records the bytes that a download has received.
+    ///
+    /// `of_neighbours` is the average that the neighbouring members in an exchange have received. It counts as
+    /// progress, because they will pass these bytes on.
     pub(super) fn record(
         &mut self,
         now: Duration,
@@ -232,6 +240,7 @@ impl Pace {
         rate(recent.map(|(_, bytes)| bytes).sum(), WINDOW)
     }
 
+    /// The rate that the link should reach: its last seen capacity, which moves towards `ASSUMED_RATE` over time.
     fn expected(&self, now: Duration) -> u64 {
         let Some((at, capacity)) = self.capacity else { return ASSUMED_RATE };
         let factor = 1 << (now.saturating_sub(at).as_secs() / EXPECTATION_HOLDS.as_secs()).min(32);
@@ -245,7 +254,8 @@ impl Trial {
         let passed = now.saturating_sub(download.began);
         let beats = |rate: u64| challenger_rate > rate.saturating_mul(WINNING_FACTOR);
         let beats_average = beats(rate(download.bytes, passed));
-        // Behind a slow sender, pieces arrive in bursts. A pause between them is no reason for all members to go there.
+        // If an exchange is fed by a slow sender, its pieces arrive in bursts. A pause between bursts must not make all
+        // members switch to that sender.
         let has_begun = download.bytes > 0 || passed >= BEGUN_WITHIN || !download.is_exchange;
         let is_fast = challenger_rate >= ASSUMED_RATE / SLOW_PART;
         if !beats(self.baseline) {

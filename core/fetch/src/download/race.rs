@@ -1,8 +1,11 @@
 //! Moves a blob download to a faster sender, at the byte that it has reached. [`Pace`] makes the decisions.
 //!
-//! The current sender goes on during a trial, so a download never gives up a slow sender without a better one. In a
-//! trial, a second sender sends the same bytes for a moment, and wins if it is clearly faster. A delta from the same
-//! sender takes over like a winner, when the [`DeltaSwitch`] says so.
+//! In a *trial*, a second sender sends the same bytes for a moment, and wins if it is clearly faster. The current
+//! sender continues meanwhile, so a download never gives up a slow sender without a better one. When the
+//! [`DeltaSwitch`] decides so, a delta (the difference from a layer on this node) takes over like a winner.
+//!
+//! A *sender* is one node of a *source*, such as a swarm or an upstream registry. In an *exchange*, the first sender
+//! stands for many swarm members, whose pieces arrive in a file.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -40,13 +43,14 @@ const HELD_UP_MAX: Duration = Duration::from_secs(1);
 /// A running download, and its trials of other senders.
 pub(crate) struct Race {
     current: Feed,
-    /// The sender that has won. It takes over at its offset; the bytes before are in the file of the current one.
+    /// The sender that has won. It takes over when the stream reaches its offset. The earlier bytes are in the file of
+    /// the current sender.
     winner: Option<Feed>,
     /// The offset of the next byte of the stream.
     offset: u64,
     /// The bytes that are in the file of the first sender.
     file_bytes: u64,
-    /// The senders that have failed since all were last asked.
+    /// The senders that have failed since the last retry of all senders.
     tried: Vec<Arc<str>>,
     trials: Trials,
 }
@@ -66,17 +70,20 @@ struct Trials {
     source: usize,
     name: Arc<str>,
     progress: SenderProgress,
-    /// As in [`StreamedBlob`](crate::source::StreamedBlob), while the first sender is the current one.
+    /// Counts all bytes that have arrived, including those out of order. See
+    /// [`StreamedBlob`](crate::source::StreamedBlob). While a delta is received, it counts the bytes of the delta.
     arrived: Option<Arc<AtomicU64>>,
+    /// The file of an exchange, while the first sender is the current one.
     file: Option<Weak<dyn ArrivingFile>>,
     /// The byte counts of this node and of its neighbours that were already passed to `Pace`.
     recorded_own: u64,
     recorded_of_neighbours: u64,
-    /// When the download last ran. `held_up` sums the delays by this node since the last call of `postpone`.
+    /// When the download last ran.
     active_at: Duration,
+    /// The sum of the delays that this node has caused since the last call of `postpone`.
     held_up: Duration,
     round: Option<Round>,
-    /// `None` if the blob must arrive as it is.
+    /// `None` if no delta may be used for this blob.
     delta: Option<DeltaSwitch>,
 }
 
@@ -86,6 +93,7 @@ struct Round {
     /// The positions of the sources that are still to be tried.
     candidates: VecDeque<usize>,
     tried: Vec<Arc<str>>,
+    /// The highest rate of the senders tried so far, in bytes per second.
     best: Option<u64>,
     step: Step,
 }
@@ -190,6 +198,7 @@ impl Race {
         let failover = self.trials.failover.clone();
         let offset = self.offset;
         let Feed { source: failed, sender: BlobSender { name, .. }, is_delta, .. } = &self.current;
+        // A sender on trial can take over at once, unless it would leave a gap or a delta has failed.
         let on_trial = self.trials.end(Outcome::Void).filter(|feed| feed.offset <= offset && !is_delta);
         if *is_delta {
             // Do not exclude the sender of a failed delta: it may still send the layer itself.
@@ -234,7 +243,7 @@ impl Race {
         trials.arrived = None;
         trials.file = None;
         match &mut trials.delta {
-            // What crosses the link is measured, not what is rebuilt from it.
+            // Measure the bytes of the delta, which cross the link, and not the rebuilt bytes.
             Some(delta) if next.is_delta => {
                 trials.recorded_own = delta.arrived.load(Ordering::Relaxed);
                 trials.recorded_of_neighbours = 0;
@@ -269,7 +278,8 @@ impl Trials {
         self.end(Outcome::Void);
     }
 
-    /// Records what has arrived. `streamed` bytes of it came in order.
+    /// Reports the newly arrived bytes to `Pace`. `streamed` is the number of new bytes that came in order; it is used
+    /// if there is no `arrived` counter.
     fn record(&mut self, streamed: u64) {
         self.active_at = self.failover.clock.monotonic();
         let file = self.file.as_ref().and_then(Weak::upgrade);
@@ -304,6 +314,7 @@ impl Trials {
             {
                 return winner;
             }
+            // The timeout fired much too late, so this node itself has delayed the download.
             if clock.monotonic() > now + CHECK_EVERY + HELD_UP_MAX {
                 self.postpone(clock.monotonic());
             }
@@ -350,7 +361,8 @@ impl Trials {
 
     fn new_round(&self, trial: Trial) -> Round {
         let is_exchange = self.file.as_ref().is_some_and(|file| file.strong_count() > 0);
-        // In an exchange, many members send pieces, and the one that has answered first may not be the slow one.
+        // Exclude the current sender, except in an exchange. There, many members send pieces, and `name` is only the
+        // one that answered first, which may not be the slow one.
         let tried = if is_exchange { Vec::new() } else { vec![self.name.clone()] };
         let candidates = self.failover.candidates(self.source, is_exchange);
         Round { trial, candidates, tried, best: None, step: Step::Next }
@@ -434,7 +446,7 @@ impl Drop for Trials {
     }
 }
 
-/// Asks the source at a position for a sender that was not tried yet.
+/// Asks the source at position `source` for a sender that was not tried yet.
 fn ask(
     failover: Arc<Failover>,
     source: usize,

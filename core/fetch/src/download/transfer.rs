@@ -1,4 +1,7 @@
-//! Copies blobs from sources into the store.
+//! Copies blobs from sources (such as engines, other nodes and upstream registries) into the store.
+//!
+//! The bytes are written to an *upload*, as for a push. A *download* is the view through which clients read them
+//! meanwhile.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,19 +22,23 @@ use crate::sources::tracked::TrackedSource;
 /// A transfer fails if it receives less than [`PROGRESS_BYTES`] within this time.
 pub(crate) const PROGRESS_WITHIN: Duration = Duration::from_secs(20);
 
-/// The stall timeout for the swarm, which waits two minutes for busy members and gives up on other members earlier.
+/// The stall timeout for other members. It is long because the swarm itself waits two minutes for a busy member, and
+/// gives up earlier on members that are not busy.
 pub(crate) const MEMBERS_WITHIN: Duration = Duration::from_secs(3 * 60);
 
-/// The stall timeout for an upstream registry, which may spool a blob for ten minutes. Its source resumes stalled
-/// downloads.
+/// The stall timeout for an upstream registry, which may spool a blob for ten minutes. The client for that registry
+/// resumes stalled downloads itself.
 pub(crate) const UPSTREAM_WITHIN: Duration = Duration::from_secs(11 * 60);
 
-/// The stall timeout for a blob that is read in place. The source reads each file of a layer completely before it sends
-/// the first byte of it; this is enough for a file of 180 GB at 100 MB/s.
+/// The stall timeout for a blob that is read in place, from the source's own files.
+///
+/// The source reads each file of a layer completely before it sends the file's first byte. The timeout is enough for a
+/// file of 180 GB at 100 MB/s.
 pub(crate) const IN_PLACE_WITHIN: Duration = Duration::from_secs(30 * 60);
 
-/// How often the length of a resumable download is recorded, so that it survives a restart. By itself the store records
-/// it after a number of bytes, which takes long on a slow link.
+/// How often the length of a resumable download is recorded, so that the progress survives a restart.
+///
+/// The store itself records the length only after a certain number of bytes, which takes long on a slow link.
 const RECORD_EVERY: Duration = Duration::from_secs(2);
 
 /// See [`PROGRESS_WITHIN`]: the minimum is about 3 KiB per second.
@@ -41,8 +48,8 @@ const PROGRESS_BYTES: u64 = 64 << 10;
 ///
 /// With `link`, the blob is added to the repository, as if it had been pushed. Without `link` (for sources that
 /// restrict access) the file belongs to no repository: the client reads it from the open file, other clients must ask
-/// the source, and it will be garbage-collected. The blob is transferred even if the store has it already, because only
-/// a source that has the bytes can grant access to them.
+/// the source, and the file will be garbage-collected. The blob is transferred even if the store has it already,
+/// because only a source that has the bytes can grant access to them.
 pub(crate) struct Transfer {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) tracked: Arc<TrackedSource>,
@@ -54,15 +61,16 @@ pub(crate) struct Transfer {
     /// The size according to the source.
     pub(crate) size: Option<u64>,
     pub(crate) bytes: BlobStream,
-    /// As in [`StreamedBlob::arrived`](crate::source::StreamedBlob::arrived).
+    /// Counts the bytes that have arrived, in any order. See
+    /// [`StreamedBlob::arrived`](crate::source::StreamedBlob::arrived).
     pub(crate) arrived: Option<Arc<AtomicU64>>,
-    /// As in [`StreamedBlob::file`](crate::source::StreamedBlob::file).
+    /// The file in which the blob arrives, if any. See [`StreamedBlob::file`](crate::source::StreamedBlob::file).
     pub(crate) file: Option<Arc<dyn ArrivingFile>>,
     /// The stall timeout: the time within which [`PROGRESS_BYTES`] must arrive.
     pub(crate) progress_within: Duration,
-    /// Readers that follow the transfer.
+    /// Set if clients may read the blob during the transfer.
     pub(crate) download: Option<Arc<Download>>,
-    /// The upload of an earlier transfer, after which `bytes` begin.
+    /// The upload of an interrupted transfer. `bytes` begins where this upload ends.
     pub(crate) resumed: Option<Upload>,
 }
 
@@ -85,6 +93,7 @@ impl Upload {
     ) -> Option<Self> {
         let id = local.interrupted.take(repository, digest).await?;
         let mut upload = Self { local: local.clone(), id: Some(id.clone()), offset: 0, is_resumable: true };
+        // An upload whose length cannot be read is treated as too long, and so is deleted.
         upload.offset = local.interrupted.settle(&id).await.map_or(size, |status| status.offset);
         upload.is_resumable = upload.offset < size;
         upload.is_resumable.then_some(upload)
@@ -105,7 +114,8 @@ impl Drop for Upload {
 impl Transfer {
     /// Runs the transfer; returns the blob, open for reading.
     ///
-    /// [`Error::DiskFull`] if it does not fit. Its readers can then [continue](super::pass_through) without it.
+    /// Fails with [`Error::DiskFull`] if the blob does not fit. Its readers can then [continue](super::pass_through)
+    /// directly from a source.
     pub(crate) async fn run(mut self) -> Result<Blob, TransferError> {
         let stored = self.store().await;
         if let Some(download) = self.download.as_ref()
@@ -122,7 +132,7 @@ impl Transfer {
             self.tracked.source.upstream().is_some() || self.tracked.traits.kind == SourceKind::Cluster;
         if self.local.settings.read_only && !is_copy {
             let why = "this registry is read-only, so it stores no blobs of its sources".to_owned();
-            // Another source may have the blob in place.
+            // Blame the source, so that the next one is asked. It may serve the blob without a copy.
             return Err(TransferError::Source(SourceError::Denied(why)));
         }
         if let Some(duty) = self.tracked.traits.kind.index_duty() {
@@ -143,6 +153,7 @@ impl Transfer {
         };
         let Some(id) = upload.id.clone() else { return Err(StoreError::UploadUnknown.into()) };
         let received = self.receive(&id, &upload, allocation).await;
+        // Keep the upload for a later transfer only if the source broke off.
         upload.is_resumable &= matches!(
             received,
             Err(TransferError::Source(SourceError::Unavailable(_) | SourceError::Refused(_)))
@@ -162,6 +173,7 @@ impl Transfer {
             }
             Err(error) => return Err(error.into()),
         };
+        // The upload is now a blob, so `Drop` must neither keep nor delete it.
         upload.id = None;
         self.open_stored(size).await
     }
@@ -175,7 +187,8 @@ impl Transfer {
         )
     }
 
-    /// Shrinks the allocation to the bytes after `received`. Fails if it was revoked for something more important.
+    /// Shrinks the reserved disk space to the bytes that are still to come. Fails if the reservation was revoked for
+    /// something more important.
     fn shrink_allocation(&self, allocation: &mut Allocation, received: u64) -> Result<(), Error> {
         allocation.resize(self.size.unwrap_or(0).saturating_sub(received));
         if allocation.is_revoked() { Err(Error::DiskFull) } else { Ok(()) }
@@ -295,7 +308,7 @@ impl Transfer {
                 download.received(part.clone(), written);
                 self.check_readers(download)?;
             }
-            // The store allocates for each write itself.
+            // Release the space reserved for this part, because the store allocates space for each write itself.
             self.shrink_allocation(&mut allocation, received)?;
             writer.write(part).await.map_err(|error| match error {
                 StoreError::TooLarge { .. } => {
@@ -303,6 +316,7 @@ impl Transfer {
                 }
                 error => error.into(),
             })?;
+            // Closing the writer makes the store record the length.
             if upload.is_resumable && clock.monotonic() > recorded_at + RECORD_EVERY {
                 writer.close().await?;
                 writer = self.local.blobs.append(id, Some(received)).await?;
@@ -340,7 +354,7 @@ impl StallTimer {
         Self { clock, digest, arrived, within, progress: 0, until }
     }
 
-    /// Waits for the next part, as long as [`PROGRESS_BYTES`] arrive in time. `received` bytes were there before.
+    /// Waits for the next part, as long as [`PROGRESS_BYTES`] arrive in time. `received` is the number of bytes so far.
     async fn wait<T>(&mut self, received: u64, next: impl Future<Output = T>) -> Result<T, TransferError> {
         let mut next = pin!(next);
         loop {
@@ -357,7 +371,7 @@ impl StallTimer {
             if let Ok(next) = timeout(&*self.clock, time_left, &mut next).await {
                 return Ok(next);
             }
-            // Check again after a timeout: bytes may have arrived out of order.
+            // Loop again after a timeout, because bytes may have arrived out of order.
         }
     }
 }

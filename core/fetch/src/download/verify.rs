@@ -1,4 +1,4 @@
-//! Verifies content of sources before it is served.
+//! Verifies content from sources (such as engines, other nodes and upstream registries) before it is served.
 
 use bytes::{Bytes, BytesMut};
 use dockless_local::Manifest;
@@ -8,8 +8,8 @@ use dockless_store::{Blob, StoreError};
 
 use crate::source::SourceError;
 
-/// Checks a manifest against the requested digest, or for a tag against the digest that the source states. Returns it
-/// with its computed digest and media type.
+/// Checks a manifest against the requested digest. If a tag was requested, checks it against the digest that the source
+/// states. Returns the manifest with its computed digest and media type.
 ///
 /// # Errors
 /// [`SourceError::Damaged`].
@@ -58,11 +58,11 @@ pub(crate) async fn small_blob(blob: &Blob, digest: &Digest) -> Result<Bytes, So
     Ok(bytes.freeze())
 }
 
-/// Converts an error from reading a blob in place into a `SourceError`.
+/// Converts a read error of a source's blob into a `SourceError`.
 pub(crate) fn of_read(error: StoreError, digest: &Digest) -> SourceError {
     match error {
         StoreError::Damaged(_) => SourceError::Damaged(format!("the blob {digest} is damaged")),
-        // A missing or unreadable file says nothing about other content of the source.
+        // Report only a refusal, because the source's other content may be readable even if this file is not.
         other => SourceError::Refused(format!("the blob {digest} cannot be read: {other}")),
     }
 }

@@ -1,5 +1,5 @@
-//! Adopts content: copies into the store the blobs and manifests that a pushed manifest references and that only a
-//! source has.
+//! Adopts content for a push. A pushed manifest may reference blobs and manifests that only a *source* has, such as a
+//! container engine or another node. Adopting copies them into this node's store.
 //!
 //! Clients ask for each blob before they upload it, and skip those that a source has. Without a copy, the pushed image
 //! would be incomplete once the source deletes them.
@@ -18,24 +18,26 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use super::Fetcher;
 use crate::source::RequestContext;
 
-/// The maximum number of references for which sources are asked because of one pushed manifest; images and indexes have
-/// far fewer. The rest counts as missing.
+/// The maximum number of references of one manifest that are looked up at the sources. Real images and indexes have far
+/// fewer. Further references count as missing.
 const ADOPTED_MAX: usize = 1_000;
 
-/// Blobs of one manifest that are copied at the same time. Clients upload three to five at the same time by default.
+/// The number of blobs of one manifest that are copied at the same time. Clients upload three to five at the same time
+/// by default.
 const AT_ONCE: usize = 4;
 
 /// The maximum depth of nested indexes.
 const DEPTH_MAX: usize = 3;
 
 impl Fetcher {
-    /// Copies from the sources, as the pushing user, what a manifest references and the repository lacks.
+    /// Copies the content that a manifest references and the repository lacks. The sources are asked as the pushing
+    /// user.
     ///
     /// This includes sources that restrict access, because pushing a manifest publishes what it references. Content
     /// that no source has stays missing.
     ///
-    /// [`Error::Unavailable`] if sources that may have it do not answer: the client may have skipped its upload because
-    /// of them.
+    /// Fails with [`Error::Unavailable`] if a source that may have the content does not answer, because the client may
+    /// have skipped an upload that this source made unnecessary.
     pub async fn adopt(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -66,8 +68,9 @@ impl Fetcher {
     async fn store_copy(&self, put: PutManifest) -> Result<(), Error> {
         let name = Reference::Digest(put.digest.clone());
         let change = self.local.view()?.change(&put.repository, &name)?;
+        // A change without a target is a deletion.
         if change.is_some_and(|change| change.target.is_none()) {
-            // The manifest was deleted here only from the cache, so store it again.
+            // In a mirrored repository, a deletion only removes the cached copy, so store the manifest again.
             if self.sources.is_mirrored(&put.repository) {
                 return self.local.commit(put, true).await;
             }
@@ -110,6 +113,7 @@ impl Fetcher {
                         }
                     };
                     match adopted {
+                        // Content that no source provides stays missing.
                         Err(Error::BlobUnknown | Error::ManifestUnknown | Error::Denied(_)) => Ok(()),
                         adopted => adopted,
                     }
@@ -130,7 +134,7 @@ impl Fetcher {
     ) -> Result<(), Error> {
         let reference = Reference::Digest(digest.clone());
         let (manifest, is_stored) = match self.local.manifest(&context.repository, &reference).await {
-            // Treat the manifest as not stored, because a full disk may have refused it.
+            // `missing_manifest` caches the manifest, but not on a full disk. So treat it as not stored.
             Err(Error::ManifestUnknown) if self.sources.is_mirrored(&context.repository) => {
                 (self.missing_manifest(context, &reference).await?.0, false)
             }

@@ -1,4 +1,7 @@
 //! The order in which sources are asked, with hedged requests. A state machine without I/O or clock.
+//!
+//! A *source* is a place that may have the wanted content, such as a container engine, a swarm or an upstream registry.
+//! It is identified by its position in the list of sources. A *lookup* asks the sources for one manifest or blob.
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +35,7 @@ pub(super) enum Answer {
     Nothing,
 }
 
-/// What the caller has to do, in this order.
+/// An action for the caller. The actions must be carried out in the order in which they are returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Output {
     /// Ask this source.
@@ -48,7 +51,7 @@ pub(super) enum Output {
 /// The result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The content of this source.
+    /// This source delivered the content.
     Won(usize),
     /// No source delivered the content, and at least one said that it does not have it.
     Absent,
@@ -76,7 +79,7 @@ pub(super) struct Decision {
 }
 
 impl Decision {
-    /// A lookup at `candidates`. `is_known_absent` is true if a source that is not among them is known not to have
+    /// Creates a lookup that asks `candidates`. `is_known_absent` is true if some other source is already known to lack
     /// the content.
     pub(super) fn new(candidates: impl IntoIterator<Item = Candidate>, is_known_absent: bool) -> Self {
         let queue = candidates.into_iter().collect();
@@ -111,8 +114,8 @@ impl Decision {
         outputs
     }
 
-    /// Asks `source` once more if the source `later` fails, or has not answered in `alone_for`. Does nothing if
-    /// `later` was asked already.
+    /// Asks `source` once more if the source `later` fails, or has not answered within the time `alone_for`. Does
+    /// nothing if `later` was asked already.
     pub(super) fn repeat_after(&mut self, source: usize, later: usize, alone_for: Duration) {
         if let Some(later) = self.queue.iter_mut().find(|candidate| candidate.source == later) {
             later.alone_for = alone_for;
@@ -151,7 +154,7 @@ impl Decision {
                 if self.promised == Some(source) {
                     self.promised = None;
                 }
-                // A late answer must not cut short the time of the source that was asked in its place.
+                // Ask the next source, unless a source that was asked after this one still has time to answer alone.
                 if self.last_asked == Some(source) || self.hedge_at.is_none() {
                     self.ask_next(now, outputs);
                 }

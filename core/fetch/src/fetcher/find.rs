@@ -1,4 +1,5 @@
-//! Finds content on this node or else at the sources, and decides when content that was not found counts as absent.
+//! Finds content on this node, or otherwise at its sources (engines, other nodes, upstream registries). Also decides
+//! when content that was not found may be reported as absent.
 
 use std::sync::Arc;
 
@@ -11,7 +12,9 @@ use super::Fetcher;
 use crate::source::RequestContext;
 
 impl Fetcher {
-    /// A manifest of this node or of a source, without recording a pull.
+    /// Finds a manifest on this node or at a source, without recording a pull.
+    ///
+    /// A tag that is unknown here may resolve to the latest build that a container engine has under that tag.
     pub async fn find_manifest(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -36,7 +39,7 @@ impl Fetcher {
         self.unless_unreachable(&context.repository, Some(reference), found).await
     }
 
-    /// Like [`Fetcher::find_manifest`], without the bytes. The caller confirms an absence.
+    /// Like [`Fetcher::find_manifest`], without the bytes. If nothing is found, the caller must call `confirm_absent`.
     pub async fn find_head(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -67,13 +70,14 @@ impl Fetcher {
         handover.is_offered().then(|| Reference::Digest(handover.successor.clone()))
     }
 
-    /// A manifest from a source, with the position of the source.
+    /// Gets a manifest from a source. Also returns the position of that source in the list of sources.
     pub async fn manifest_elsewhere(
         self: &Arc<Self>,
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<(Manifest, usize), Error> {
-        // A tag that another node set can point to a manifest that only other nodes have.
+        // If the tag is known here, ask for its digest. A tag that another node set can point to a manifest that only
+        // other nodes have.
         let known = match reference {
             Reference::Tag(tag) => self.local.view()?.tag(&context.repository, tag)?.map(Reference::Digest),
             Reference::Digest(_) => None,
@@ -93,7 +97,7 @@ impl Fetcher {
     ) -> Result<(), Error> {
         self.visibilities.check(repository, Some(&manifest.digest)).await;
         match self.keep_copy(repository, manifest).await {
-            // It is served without being stored.
+            // On a full disk, the manifest is served without being stored.
             Err(Error::DiskFull) => Ok(()),
             result => result,
         }
@@ -125,13 +129,14 @@ impl Fetcher {
         }
     }
 
-    /// Fails unless a tag or digest that was not found is known not to exist. Without `name`, checks the repository.
+    /// Confirms that a tag or digest which was not found really does not exist, and fails if that is uncertain. Without
+    /// `name`, confirms that the repository does not exist.
     pub async fn confirm_absent(
         &self,
         repository: &RepositoryName,
         name: Option<&Reference>,
     ) -> Result<(), Error> {
-        // An upstream registry decides what exists in its repositories.
+        // No other node needs to confirm, because the upstream registry decides what exists in a mirrored repository.
         if self.sources.is_mirrored(repository) {
             return Ok(());
         }
@@ -142,7 +147,8 @@ impl Fetcher {
         }
     }
 
-    /// Passes on the result of a lookup, but "unknown" only after [`Fetcher::confirm_absent`].
+    /// Returns the result of a lookup. An "unknown" error is returned only if [`Fetcher::confirm_absent`] succeeds;
+    /// otherwise the error of that check is returned.
     pub async fn unless_unreachable<T>(
         &self,
         repository: &RepositoryName,

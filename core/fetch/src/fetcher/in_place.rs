@@ -1,4 +1,5 @@
-//! Blobs that are read directly from the files of a source.
+//! Blobs that are read directly from the files of a source, such as a container engine, without a copy in this node's
+//! store.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use crate::download::verify;
 use crate::lookup::LookupKey;
 use crate::sources::tracked::TrackedSource;
 
-/// Reads a blob from a source. Errors are reported for the source, since pushing the blob again would not help.
+/// Reads a blob from a source. Read errors are blamed on the source and not reported as a damaged blob, because pushing
+/// the blob again would not help.
 pub(super) struct InPlace {
     pub(super) blob: Blob,
     pub(super) digest: Digest,

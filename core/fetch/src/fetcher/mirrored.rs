@@ -1,5 +1,6 @@
-//! Gets a missing manifest. Concurrent requests share one download from an upstream registry, because such a registry
-//! counts each download against a rate limit.
+//! Gets a manifest that this node lacks from a source (an engine, another node or an upstream registry). Concurrent
+//! requests share one download from an upstream registry, because such a registry counts each download against a rate
+//! limit.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::lookup::{LookupError, LookupKey, look_up};
 use crate::source::RequestContext;
 
 impl Fetcher {
-    /// Gets a manifest that this node has just been found to lack.
+    /// Gets a manifest from a source. The caller has just checked that this node lacks it.
     pub(super) async fn missing_manifest(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -33,7 +34,7 @@ impl Fetcher {
     async fn copy_mirrored(self: Arc<Self>, key: LookupKey) -> Result<(Manifest, Origin), LookupError> {
         let repository = &key.context.repository;
         let local_error = |error| LookupError { error, denied: None };
-        // An earlier copy may have ended since the caller looked.
+        // Check the store again, because another download may have finished since the caller looked.
         match self.local.manifest(repository, &key.reference).await {
             Err(Error::ManifestUnknown) => {}
             here => return here.map_err(local_error),

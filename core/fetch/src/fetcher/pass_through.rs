@@ -1,6 +1,10 @@
-//! Blobs for which the disk has no room: each client gets them straight from a source, and nothing is stored.
+//! Blobs for which the disk has no room: each client gets them straight from a source (such as another node or an
+//! upstream registry), and nothing is stored.
 //!
-//! As for a download, the end is held back until the digest is verified.
+//! The end of the blob is held back until the digest is verified, so that no client completes a pull of wrong bytes.
+//!
+//! A client may begin by reading a *download*, which stores the blob while it arrives. If the disk fills up, the client
+//! continues with a stream of its own.
 
 use std::io;
 use std::ops::Range;
@@ -29,11 +33,12 @@ pub(super) struct SourceStream {
     pub(super) size: u64,
     pub(super) offset: u64,
     pub(super) bytes: BlobStream,
-    /// As in [`StreamedBlob::verdict`](crate::source::StreamedBlob::verdict).
+    /// Tells the source whether the bytes had the right digest. See
+    /// [`StreamedBlob::verdict`](crate::source::StreamedBlob::verdict).
     pub(super) verdict: Option<Box<dyn FnOnce(bool) + Send>>,
 }
 
-/// Asks the sources for a blob from an offset on. The stream may begin before it.
+/// Asks the sources for a blob from an offset on. The stream may begin before that offset.
 type Open = Box<dyn Fn(u64) -> BoxFuture<'static, Result<Won<SourceStream>, Error>> + Send + Sync>;
 
 /// Reads a blob for one client.
@@ -41,16 +46,16 @@ struct PassThrough {
     open: Open,
     digest: Digest,
     size: u64,
-    /// The download and a reader of it, until it ends for lack of space.
+    /// The download and a reader of it, until the download fails for lack of disk space.
     download: Mutex<Option<(Arc<Download>, Blob)>>,
-    /// What the client may have got from that download.
+    /// The length and digest of the bytes that the client may have received from that download.
     served: Mutex<Option<Served>>,
-    /// Where the client will stop reading.
+    /// The offset at which the client will stop reading.
     end: AtomicU64,
     cursor: tokio::sync::Mutex<Option<Cursor>>,
 }
 
-/// A stream, and the latest bytes of it.
+/// A stream and its most recent bytes.
 struct Cursor {
     /// The stream, whose offset is the end of all bytes received so far.
     stream: SourceStream,
@@ -62,7 +67,8 @@ struct Cursor {
 }
 
 impl Fetcher {
-    /// Reads a download, and continues without it if it does not fit on the disk.
+    /// Returns a reader of a running download. If the blob does not fit on the disk, the reader continues straight from
+    /// a source.
     pub(super) fn follow(
         &self,
         context: &RequestContext,
@@ -123,10 +129,12 @@ impl PassThrough {
         self.download.lock().as_ref().map(|(_, blob)| blob.clone())
     }
 
-    /// Releases a download that has ended for lack of space, and with it its file; `false` if it failed otherwise.
+    /// Releases the download and its file if the download ran out of disk space. Returns `false` if it failed for
+    /// another reason.
     fn leave_download(&self) -> bool {
         let mut download = self.download.lock();
         if let Some((ended, _)) = &*download {
+            // `served` is set only when a download runs out of space.
             let Some(served) = ended.served.get() else { return false };
             *self.served.lock() = Some(served.clone());
         }
@@ -180,7 +188,7 @@ impl Cursor {
         self.stream.offset - (self.latest.len() + self.held_back.len()) as u64
     }
 
-    /// Replaces `latest` with the next bytes that may be served, which may be none.
+    /// Replaces `latest` with the next bytes that may be served. `latest` is empty if all new bytes are held back.
     async fn advance(&mut self, digest: &Digest, served: Option<&Served>) -> Result<(), SourceError> {
         let part = self.stream.bytes.next().await.ok_or_else(|| damaged(digest))??;
         let part_start = self.stream.offset;

@@ -1,4 +1,8 @@
 //! Requests to one source, with the verification of its responses.
+//!
+//! A *source* is a place that has content, such as a container engine, a swarm or an upstream registry. A blob is
+//! either copied into this node's store or read *in place*, from the source's own files. A `Response::Promise` means
+//! that the source has the blob, and that the copy is still running.
 
 use std::sync::Arc;
 
@@ -31,11 +35,11 @@ use crate::sources::tracked::TrackedSource;
 /// Manifests up to this size are hashed and parsed without another thread: that takes less than 0.1 ms.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum number of repositories with a blob that are searched. If none of them fits, the blob is downloaded
-/// again.
+/// The maximum number of a blob's holders (the repositories that have it) that are searched. If none of them mirrors
+/// the same upstream registry, the blob is downloaded again.
 const HOLDERS_MAX: usize = 1_000;
 
-/// The blob for all requests that share a lookup.
+/// The result of a blob lookup, which concurrent requests share.
 #[derive(Clone)]
 pub(super) enum Found {
     /// Every request can use the content.
@@ -52,10 +56,10 @@ type BlobAnswer = Result<Option<SourceBlob>, SourceError>;
 pub(super) struct SourceRequest {
     pub(super) local: Arc<LocalStorage>,
     pub(super) downloads: Arc<Downloads>,
-    /// All sources, for the rest of a download that breaks off.
+    /// All sources, so that a download that breaks off can continue at another one.
     pub(super) sources: Arc<[Arc<TrackedSource>]>,
     pub(super) tracked: Arc<TrackedSource>,
-    /// The position of the source.
+    /// The position of the asked source in `sources`.
     pub(super) source: usize,
     pub(super) context: RequestContext,
     /// The priority with which disk space is allocated for a blob.
@@ -102,14 +106,14 @@ impl SourceRequest {
         }
     }
 
-    /// Requests a blob that will be stored. If a download of it from an upstream registry was interrupted, the bytes
-    /// begin after those of the returned upload.
+    /// Requests a blob that will be stored. If a download of it from an upstream registry was interrupted, also returns
+    /// the unfinished upload in the store. The answer then has only the remaining bytes.
     fn request_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, (BlobAnswer, Option<Upload>)> {
         Box::pin(async move {
             let source = &self.tracked.source;
             let repository = &self.context.repository;
             if source.upstream().is_some() {
-                // Without the size from a manifest, the upload is deleted.
+                // Resuming needs the size from a manifest. Without one, the size 0 makes `resume` delete the upload.
                 let stated = self.local.stated_size(repository, digest).ok().flatten();
                 if let Some(upload) =
                     Upload::resume(&self.local, repository, digest, stated.unwrap_or(0)).await
@@ -136,6 +140,7 @@ impl SourceRequest {
 
     /// Receives a blob from another node. Clients can read it meanwhile, or after it was verified.
     async fn streamed(self, blob: StreamedBlob, digest: Digest, resumed: Option<Upload>) -> Response<Found> {
+        // If no manifest confirms the size that a member states, store the blob only if there is ample free space.
         if self.tracked.traits.kind == SourceKind::Member
             && matches!(self.local.stated_size(&self.context.repository, &digest), Ok(None))
             && !fits_unconfirmed(&self.local.runtime, blob.size).await
@@ -184,8 +189,9 @@ impl SourceRequest {
         let sender = BlobSender { name: from.clone(), bytes };
         let is_suspect = downloads.is_suspect(&digest, clock.monotonic());
         let counter = arrived.clone().unwrap_or_default();
-        // A delta needs the manifest's size as a limit for its output. A suspect digest gets no delta, because its
-        // wrong bytes may have come from a delta.
+        // A delta (the difference from a similar local layer) needs the size stated in the manifest as a limit for its
+        // output. A digest is suspect if wrong bytes arrived for it recently. It then gets no delta, because those
+        // bytes may have come from one.
         let delta = (stated.is_some() && !is_suspect)
             .then(|| DeltaSwitch::new(downloads.deltas.clone(), counter.clone()));
         let offset = resumed.as_ref().map_or(0, |upload| upload.offset);
@@ -199,7 +205,7 @@ impl SourceRequest {
             ..self.transfer(digest.clone(), true, Some(size), bytes)
         };
 
-        // Such a blob is stored and verified before any client reads it.
+        // A small or suspect blob is stored and verified before any client reads it.
         if is_small || is_suspect {
             if let Some(file) = &transfer.file {
                 file.awaited();
@@ -315,7 +321,8 @@ impl SourceRequest {
                 StreamedBlob::new(blob.size, name, bytes_of(blob, digest.clone()))
             }
             Ok(Some(SourceBlob::Foreign { size, bytes })) => {
-                // A response needs its length.
+                // The response to the client needs a length. Without one, the blob would have to be stored first, and
+                // there is no room for that.
                 let Some(size) = size.or(stated) else { return Response::Broken(Error::DiskFull) };
                 StreamedBlob::new(size, name, bytes)
             }
@@ -325,7 +332,8 @@ impl SourceRequest {
         let StreamedBlob { size, from, bytes, verdict, attempts, .. } = blob;
         let mut first_sender = BlobSender { name: from, bytes };
         let mut start = 0;
-        // Ask for a plain stream to start at an offset, or to avoid an arriving file, which takes disk space too.
+        // Ask for a plain stream in two cases: to start at an offset, or if the source would collect the blob in a
+        // file, which needs disk space too.
         if (offset > 0 || has_file)
             && let Ok(Some(sender)) = source.sender(context, &digest, offset..size, &[], &attempts).await
         {
@@ -366,8 +374,9 @@ impl SourceRequest {
             SourceKind::Member | SourceKind::Cluster => MEMBERS_WITHIN,
             _ => PROGRESS_WITHIN,
         };
+        // The nodes of a cluster share their metadata, so the blob belongs to the repository already.
         let link = link && tracked.traits.kind != SourceKind::Cluster;
-        // Every member of a cluster keeps every blob.
+        // A blob from the cluster gets the priority of a push, because every member of a cluster must keep every blob.
         let priority =
             if tracked.traits.kind == SourceKind::Cluster { Priority::Push } else { self.priority };
         Transfer {
@@ -387,7 +396,8 @@ impl SourceRequest {
         }
     }
 
-    /// The blob from another repository of the same upstream registry; `None` if it must be downloaded.
+    /// Takes the blob from another local repository that mirrors the same upstream registry; `None` if it must be
+    /// downloaded.
     ///
     /// The registry must confirm that the repository has the blob. Otherwise anybody who can publish a manifest there
     /// could read the private layers of other repositories through this node.

@@ -1,4 +1,7 @@
 //! Runs a lookup at the sources: sends the requests that [`Decision`] asks for, and records how the sources answer.
+//!
+//! A *source* is a place that may have the wanted content: a container engine, the swarm of other members, or an
+//! upstream registry. It is identified by its position in `sources`.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -20,11 +23,13 @@ use crate::source::{SourceError, SourceKind};
 use crate::sources::selection::Selection;
 use crate::sources::tracked::{Probe, TrackedSource};
 
-/// The maximum time without an answer. Sources have shorter timeouts of their own, and this one covers the rest: an
-/// engine's export may wait ten minutes for a permit and 15 minutes for its first byte.
+/// The maximum time without an answer. This is a last resort, because sources have shorter timeouts of their own.
+///
+/// It is long because an engine's export may wait ten minutes for a permit and 15 minutes for its first byte.
 const ANSWER_MAX: Duration = Duration::from_secs(2 * 3600);
 
-/// How long an upstream registry is asked alone, before the members that were passed over in its favour are asked.
+/// How long to wait for the upstream registry before the swarm is asked a second time. This applies after the swarm has
+/// given up in favour of that registry.
 const UPSTREAM_ALONE_FOR: Duration = Duration::from_secs(3);
 
 /// Asks one source and verifies its answer.
@@ -39,13 +44,15 @@ pub(super) struct RunningLookup<T> {
     decision: Decision,
     /// The requests, by the position of the source.
     slots: Vec<Option<Slot<T>>>,
+    /// The label and error of each source that failed or was left out.
     problems: Vec<(String, SourceError)>,
     won: Option<T>,
-    /// The position of a reliable upstream registry for this content. With one, the swarm does not wait for slow
-    /// members.
+    /// The position of a reliable upstream registry for this content. If there is such a registry, the swarm gives up
+    /// instead of waiting for slow members.
     reliable_upstream: Option<usize>,
     /// The position of the swarm, once it has given up in favour of that registry.
     swarm_that_gave_up: Option<usize>,
+    /// Permissions to check whether a failed source is back. They are held until the lookup ends.
     _probes: Vec<Probe>,
 }
 
@@ -53,6 +60,7 @@ struct Slot<T> {
     /// The trace span of the request, for an OpenTelemetry collector.
     span: Span,
     asked_at: Duration,
+    /// Whether the source has said that it has the content, which is now being copied.
     has_promised: bool,
     response: BoxFuture<'static, Response<T>>,
 }
@@ -108,6 +116,7 @@ impl<T: Send + 'static> RunningLookup<T> {
     }
 
     fn start(&mut self, source: usize) {
+        // The swarm is being asked a second time, so record that the upstream registry did not deliver in time.
         if let Some(upstream) = self.reliable_upstream
             && self.swarm_that_gave_up == Some(source)
         {
@@ -205,8 +214,8 @@ impl<T: Send + 'static> RunningLookup<T> {
         }
     }
 
-    /// Queues a second, patient request to a swarm that gave up in favour of the upstream registry. Withdraws the
-    /// request if that registry lacks the content or denies access.
+    /// If the swarm gave up in favour of the upstream registry, queues a second request that waits for slow members.
+    /// Withdraws the request if that registry lacks the content or denies access.
     fn plan_second_request(&mut self, source: usize, response: &Response<T>) {
         let Some(upstream) = self.reliable_upstream else { return };
         let is_swarm = self.sources[source].traits.kind == SourceKind::Member;
@@ -250,7 +259,7 @@ impl<T: Send + 'static> RunningLookup<T> {
         authorities.any(|tracked| self.problems.iter().any(|(label, _)| *label == tracked.traits.label))
     }
 
-    /// Whether an engine has refused the tag, which it does only if it has the image.
+    /// Whether an engine has refused the tag. An engine refuses only an image that it has, so the tag is not absent.
     fn has_engine_refused_tag(&self) -> bool {
         if !matches!(self.key.reference, Reference::Tag(_)) {
             return false;

@@ -1,4 +1,7 @@
 //! Receives a delta, and rebuilds the layer from it while it arrives.
+//!
+//! A delta describes a layer by its differences from a similar layer on this node, the *base*. It consists of
+//! *windows*, each of which rebuilds one range of the layer. A *plain* download gets the layer itself.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,15 +29,16 @@ use crate::source::{BlobStream, Source, SourceError};
 /// The time limit for a response to begin.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// The pause before a sender is asked again. It is short because the sender holds every request but the first.
+/// The pause before a sender is asked again. It is short because the sender itself waits for windows before it answers
+/// any request but the first.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// How long a sender that does not support deltas is not asked again.
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(3_600);
 
-/// A delta may take half of the layer's own download time to begin, within these limits. A transfer fails after three
-/// minutes without bytes.
+/// The wait for the first windows may take half of the time of a plain download, but is allowed at least this time.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
+/// The upper limit of the wait for windows. It is below the three minutes after which a transfer without bytes fails.
 const PATIENCE_MAX: Duration = Duration::from_secs(150);
 
 /// Why a layer does not arrive as a delta.
@@ -82,16 +86,17 @@ pub(crate) struct DeltaDownload {
     pub(super) request: DeltaRequest,
     /// The size of the layer, which its manifest confirms.
     pub(super) size: u64,
+    /// Counts the received bytes of the delta, so that the transfer does not count as stalled.
     pub(super) arrived: Arc<AtomicU64>,
     /// The time and the offset of the first request.
     pub(super) began_at: Duration,
     pub(super) began_offset: u64,
-    /// The bytes per second at which the layer itself arrived.
+    /// The bytes per second of the plain download.
     pub(super) plain_rate: u64,
     pub(super) memory: Arc<LinkMemory>,
     /// For how long the link has been down since the first request.
     pub(super) outage: Arc<Mutex<Duration>>,
-    /// See [`Deltas::expect`](crate::deltas::Deltas::expect).
+    /// A guard that makes other nodes wait for this delta. See [`Deltas::expect`](crate::deltas::Deltas::expect).
     pub(super) expected: Option<Arc<(RepositoryName, Digest)>>,
     /// The body of a response that has begun and was not read yet.
     pub(super) unread: Arc<Mutex<Option<BlobStream>>>,
@@ -114,6 +119,7 @@ impl DeltaDownload {
         Ok(())
     }
 
+    /// Reads the body of a response. If it breaks off, the complete windows are still used.
     async fn read(&mut self, mut body: BlobStream) -> Result<Batch, DeltaFailure> {
         let mut bytes = Vec::new();
         let clock = self.deltas.local.runtime.clock.clone();
@@ -136,7 +142,7 @@ impl DeltaDownload {
         self.parse(&bytes)
     }
 
-    /// Reads a response, and advances the request past it.
+    /// Parses the windows of a response, and moves the offset of the next request past them.
     fn parse(&mut self, mut bytes: &[u8]) -> Result<Batch, DeltaFailure> {
         let request = &mut self.request;
         let mut batch = Batch { windows: Vec::new(), bytes: bytes.len() as u64 };
@@ -171,6 +177,7 @@ impl DeltaDownload {
         }
     }
 
+    /// Polls the sender until it has windows, or until the delta turns out to be too slow.
     async fn await_batch(&mut self) -> Result<Batch, DeltaFailure> {
         let mut pause = Duration::ZERO;
         let until = self.deltas.local.runtime.clock.monotonic() + PATIENCE_MAX;
@@ -197,7 +204,8 @@ impl DeltaDownload {
         self.deltas.local.runtime.clock.monotonic().saturating_sub(self.began_at + *self.outage.lock())
     }
 
-    /// Fails if a plain download would be well beyond `offset` by now, as with a busy sender or a slow processor.
+    /// Fails if a plain download would be well beyond `offset` by now. This happens with a busy sender or a slow
+    /// processor.
     fn check_pace(&self, offset: u64) -> Result<(), DeltaFailure> {
         let plain_time =
             |end: u64| Duration::from_secs(end.saturating_sub(self.began_offset) / self.plain_rate);
@@ -208,6 +216,7 @@ impl DeltaDownload {
     /// The bytes of the layer from `offset` on. After an error, the caller must get the rest in another way.
     pub(super) fn into_stream(self, first: Batch, offset: u64) -> BlobStream {
         let (sender, batches) = mpsc::channel(1);
+        // A background task fetches the next batch while the current one is applied.
         let mut ahead = self.clone();
         self.deltas.local.runtime.spawn("download a delta", async move {
             let requests = async {
@@ -256,15 +265,18 @@ struct Rebuild {
     windows: std::vec::IntoIter<Window>,
     /// The base layer. It is opened with the first window and stays open, so that deleting it meanwhile does no harm.
     base: Option<Blob>,
-    /// The copy of the delta that is cached for other nodes, if the delta arrives from its start and the disk has room.
-    /// The copy is kept only if it alone rebuilds a layer with the right digest.
+    /// A copy of the delta for other nodes, with the hash of the rebuilt bytes.
+    ///
+    /// The copy is written if the delta arrives from its start and the disk has room. It is kept only if its windows
+    /// alone rebuild a layer with the right digest.
     cache_copy: Option<(DeltaWriter, Hasher)>,
     /// Rebuilt bytes that end at `offset`.
     unsent: Bytes,
     first_offset: u64,
     offset: u64,
-    /// The bytes of the windows so far, and what they have saved.
+    /// The total size of the windows so far.
     received: u64,
+    /// The bytes saved so far, compared with a plain download.
     saved: u64,
 }
 
@@ -288,6 +300,7 @@ impl Rebuild {
         let target = window.target.clone();
         let encoded = window.to_bytes();
         let base = self.open_base(&window).await?;
+        // A window that ends before `offset` is rebuilt only to verify the cached copy.
         if target.end > self.offset || self.cache_copy.is_some() {
             self.download.check_pace(target.end)?;
             let rebuilt = deltas.apply_window(&base, window).await??;
@@ -323,6 +336,7 @@ impl Rebuild {
         Ok(())
     }
 
+    /// Returns the base layer. The first call opens it, and begins the cached copy of the delta.
     async fn open_base(&mut self, window: &Window) -> Result<Blob, DeltaFailure> {
         if let Some(base) = &self.base {
             return Ok(base.clone());
