@@ -1,7 +1,8 @@
 //! Fetches what a node lacks from its sources: container engines, other nodes and upstream registries.
 //!
-//! A [`Source`] only says what it has and who can send it. The [`Fetcher`] chooses among the sources, verifies what they
-//! send, and stores it. The [`Mirror`] keeps the tags of upstream registries current.
+//! A [`Source`] only reports which content it has and which machine can send that content. The [`Fetcher`] chooses
+//! among the sources, verifies what they send, and stores it. The [`Mirror`] keeps the tags of upstream registries
+//! current.
 
 mod attempts;
 mod compressor;

@@ -1,4 +1,7 @@
-//! Asks all sources at once for their tags or repositories, or for whether they have a tag or manifest.
+//! Asks all sources at once for their tags or repositories, or whether they have a certain tag or manifest.
+//!
+//! A source is another place that has content: a container engine, an upstream registry that this node mirrors, or the
+//! other members of this node's swarm (a group of nodes that share images).
 
 pub(crate) mod referrers;
 
@@ -18,25 +21,28 @@ use crate::sources::Sources;
 use crate::sources::health::Availability;
 use crate::sources::tracked::TrackedSource;
 
-/// How long a list waits for a source. Slower sources are left out, because lists may be incomplete.
+/// How long to wait for the list of a source. Slower sources are left out, because the merged list is allowed to be
+/// incomplete.
 const LIST_MAX: Duration = Duration::from_secs(5);
 
 /// The time limit for the complete list of an upstream registry: 1,000 pages at 0.3 s each.
 const UPSTREAM_LIST_MAX: Duration = Duration::from_secs(300);
 
-/// How long such a list is kept for a client that reads it page by page.
+/// How long a complete tag list is kept for a client that reads it page by page.
 const PAGING_MAX: Duration = Duration::from_secs(60);
 
-/// The maximum number of kept lists, and of their tags in total: some 10 MB.
+/// The maximum number of cached tag lists.
 const KEPT_LISTS_MAX: usize = 100;
+/// The maximum number of tags in all cached lists together. They take about 10 MB.
 const KEPT_TAGS_MAX: u64 = 200_000;
 
-/// How long a delete waits for sources. Their answer only improves the error message.
+/// How long a delete request waits to learn which source has the image. The answer only improves the error message.
 const HOLDER_MAX: Duration = Duration::from_secs(5);
 
 /// The lists of all sources that answered.
 struct Collected<T> {
     lists: Vec<T>,
+    /// The label and the error of each source that did not answer.
     problems: Vec<(String, SourceError)>,
 }
 
@@ -46,8 +52,8 @@ pub struct SourceLists {
     sources: Arc<Sources>,
     /// The latest complete tag lists of mirrored repositories, and when they were read.
     tag_lists: Lru<RequestContext, (Duration, Arc<[Tag]>)>,
-    /// The latest referrers of each repository and subject, ordered by digest. Each request replaces them, except during
-    /// an outage.
+    /// The latest referrers of each repository and subject, ordered by digest. Each request replaces its list, unless a
+    /// source is down.
     referrer_lists: Lru<(RepositoryName, Digest), Arc<[Descriptor]>>,
 }
 
@@ -77,7 +83,8 @@ impl SourceLists {
         if lists.is_empty() { Err(Error::NameUnknown) } else { Ok(lists.concat()) }
     }
 
-    /// Like [`SourceLists::tags`]. A client that `continues` with a later page gets the list read for its first page.
+    /// Like [`SourceLists::tags`]. `continues` means that the client asks for a later page. It then gets the list that
+    /// was read for its first page.
     pub async fn paged_tags(&self, context: &RequestContext, continues: bool) -> Result<Arc<[Tag]>, Error> {
         let clock = &self.local.runtime.clock;
         if continues
@@ -114,7 +121,7 @@ impl SourceLists {
         Ok(lists.into_iter().flatten().collect())
     }
 
-    /// The tags that container engines have for a repository. Those that fail or take long are left out.
+    /// The tags that container engines have for a repository. Engines that fail or are slow are left out.
     pub async fn tags_of_engines(&self, context: &RequestContext) -> Vec<Tag> {
         let clock = &*self.local.runtime.clock;
         let sources = self.sources.all();
@@ -132,8 +139,10 @@ impl SourceLists {
         tags
     }
 
-    /// The repositories that sources offer to a user, unsorted and possibly with duplicates: all after `last` up to the
-    /// `next` of the page, and perhaps others. Sources that fail are left out.
+    /// The repositories that sources offer to a user, unsorted and possibly with duplicates.
+    ///
+    /// The page has every name from after `last` up to the page's `next`, and may have other names too. `asked` selects
+    /// the kinds of sources to ask. Sources that fail are left out.
     pub async fn repositories(
         &self,
         asked: fn(SourceKind) -> bool,
@@ -148,7 +157,7 @@ impl SourceLists {
             match tracked.source.page_of_repositories(principal, last, limit).await {
                 Some(page) => {
                     all.items.extend(page.items);
-                    // The merged page is complete only up to the earliest end of its parts.
+                    // The merged page is complete only as far as the source's page that ends first.
                     all.next = all.next.into_iter().chain(page.next).min();
                 }
                 None => unpaged.push(tracked.clone()),
@@ -160,7 +169,8 @@ impl SourceLists {
         all
     }
 
-    /// The catalogs of the upstream registries whose repositories can begin with `prefix`, by the name of each.
+    /// The catalogs of the upstream registries whose repositories can begin with `prefix`. Each catalog comes with the
+    /// name of its registry.
     pub async fn catalogs(&self, prefix: &str) -> Vec<(String, Result<Vec<RepositoryName>, SourceError>)> {
         let mut catalogs = Vec::new();
         for tracked in self.sources.all().iter() {

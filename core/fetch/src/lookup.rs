@@ -1,4 +1,7 @@
 //! The key of a lookup, the responses of sources, and the result that concurrent requests share (single-flight).
+//!
+//! A lookup asks the sources of this node (container engines, other nodes and upstream registries) for one manifest or
+//! blob.
 
 use std::sync::Arc;
 
@@ -74,9 +77,9 @@ impl<T> Response<T> {
 #[derive(Clone, Debug)]
 pub struct Won<T> {
     pub content: T,
-    /// The position of the source.
+    /// The position of the source in this node's list of sources.
     pub source: usize,
-    /// The node that sent it, if the source has several.
+    /// The node that sent the content, if the source consists of several nodes.
     pub from: Option<Arc<str>>,
 }
 
@@ -95,8 +98,9 @@ impl LookupError {
     }
 }
 
-/// The error if no source answered, with the reason of each. If all of them denied access, the client may try other
-/// credentials; otherwise it should try again later.
+/// Builds the error for a lookup that no source answered, from the label and error of each source.
+///
+/// If all sources denied access, the client may try other credentials; otherwise it should try again later.
 pub(crate) fn unanswered(problems: &[(String, SourceError)]) -> Error {
     let each = problems.iter().map(|(label, error)| format!("{label}: {}", shortened(&error.to_string())));
     let each = each.collect::<Vec<_>>().join("; ");
@@ -107,7 +111,7 @@ pub(crate) fn unanswered(problems: &[(String, SourceError)]) -> Error {
     }
 }
 
-/// Why a transfer failed: because of the source or of this node.
+/// Why a transfer failed: the fault lies either with the source or with this node.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum TransferError {
     #[error(transparent)]
@@ -140,8 +144,10 @@ impl<T> From<TransferError> for Response<T> {
 /// The running lookups. A lookup is cancelled when no caller waits for it any more.
 pub(crate) type SharedLookups<T> = SingleFlight<LookupKey, Result<T, LookupError>>;
 
-/// The result of the running lookup for this key, or of a new one. With `is_shared_by_users`, users share a lookup,
-/// unless a source refused the user who began it: other users may have access.
+/// Joins the running lookup for this key, or starts one with `begin`, and returns its result.
+///
+/// With `is_shared_by_users`, different users share one lookup. If a source denies access to the user who began that
+/// lookup, each other user gets a separate lookup, because that user may have access.
 pub(crate) async fn look_up<T: Clone + Send + Sync>(
     running: &SharedLookups<T>,
     key: &LookupKey,

@@ -1,5 +1,8 @@
-//! Keeps the tags of mirrored registries current. A tag is requested again when the last answer is older than
-//! `fresh_for`.
+//! Keeps the tags of mirrored registries current. A tag is requested again when the last answer is older than the
+//! upstream registry's `fresh_for` setting.
+//!
+//! When a tag moves upstream, the new image is called its successor. A handover downloads the successor in the
+//! background, and only then moves the stored tag. To withdraw a successor means to serve the previous image again.
 
 pub(crate) mod handover;
 
@@ -24,8 +27,8 @@ const FAILURE_HOLDS: Duration = Duration::from_secs(2);
 /// previous image if the registry is down by then.
 const MOVING_HOLDS: Duration = Duration::from_secs(1);
 
-/// How long a pull of a cached tag waits for a registry that has failed last time. A recovered registry answers by
-/// then.
+/// How long a pull of a cached tag waits for a registry whose last request failed. A registry that has recovered
+/// answers within this time.
 const RECOVERED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The maximum number of remembered answers, about 300 bytes each.
@@ -40,9 +43,9 @@ const REFERRERS_WITHIN: Duration = Duration::from_secs(5);
 /// Keeps the tags of mirrored repositories as their upstream registries have them.
 pub struct Mirror {
     fetcher: Arc<Fetcher>,
-    /// The latest answers about tags.
+    /// The latest answers about tags, and about the referrers of manifests.
     known: ArcSwap<Lru<LookupKey, Check>>,
-    /// The running checks, which end with their outcome and the time at which they began.
+    /// The running checks. Each returns its outcome and the time at which it began.
     under_way: SharedLookups<(Outcome, Duration)>,
 }
 
@@ -59,7 +62,7 @@ enum Outcome {
     Current,
     /// The tag has moved to an image that is not complete here yet.
     Moving,
-    /// The tag does not exist there.
+    /// The tag does not exist upstream.
     Absent,
     /// The upstream registry denied access, and there is no copy.
     Denied(String),
@@ -91,8 +94,9 @@ impl Mirror {
         }
     }
 
-    /// Mirrors these registries from now on. `announce` gets the names of all sources before a new one can answer. Calls
-    /// must not overlap.
+    /// Mirrors these registries from now on. Calls must not overlap.
+    ///
+    /// If the list changes, `announce` is called with the names of all sources before any new source is used.
     pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>], announce: impl FnOnce(&[String])) {
         if self.fetcher.sources.replace(upstreams, announce) {
             // Forget the cached answers: they came from another address, or were given for other credentials.
@@ -101,15 +105,16 @@ impl Mirror {
         }
     }
 
+    /// The cached outcome for `key`, unless it has expired.
     fn find(&self, key: &LookupKey, now: Duration) -> Option<Outcome> {
         self.known.load().get(key).filter(|check| now < check.holds_until).map(|check| check.outcome)
     }
 
     /// Updates a tag of a mirrored repository, unless the last answer is fresh.
     ///
-    /// [`Error::ManifestUnknown`] if the tag does not exist there, [`Error::Denied`] if this node may not read it and
-    /// has no copy, [`Error::Unavailable`] if the copy is known to be outdated. After any other failure, the copy here
-    /// is [`Freshness::Stale`].
+    /// [`Error::ManifestUnknown`] if the tag does not exist upstream, [`Error::Denied`] if this node may not read it
+    /// and has no copy, [`Error::Unavailable`] if the copy is known to be outdated. After any other failure, the copy
+    /// here is [`Freshness::Stale`].
     pub async fn refresh_tag(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -119,7 +124,8 @@ impl Mirror {
         let key = LookupKey::manifest(&RequestContext::anonymous(repository), &reference);
         let runtime = &self.fetcher.local.runtime;
         let has_copy = self.fetcher.local.view()?.tag(repository, tag)?.is_some();
-        // A cached `Current` counts only with a copy of the tag, which may have been deleted here since.
+        // Use a cached `Current` only if the tag is still stored here, because it may have been deleted since the
+        // check.
         let known = self.find(&key, runtime.clock.monotonic());
         if let Some(outcome) = known.filter(|outcome| *outcome != Outcome::Current || has_copy) {
             return outcome.freshness();
@@ -129,6 +135,8 @@ impl Mirror {
             let upstream = self.fetcher.sources.upstream_of(repository);
             upstream.is_some_and(|tracked| tracked.health.lock().failures() > 0)
         };
+        // Wait only briefly for a failing registry. Then serve the stored tag, and let the check finish in the
+        // background.
         if has_copy && is_down() {
             match timeout(&*runtime.clock, RECOVERED_WITHIN, &mut checking).await {
                 Ok(outcome) => return outcome?.freshness(),
@@ -143,7 +151,7 @@ impl Mirror {
         checking.await?.freshness()
     }
 
-    /// Checks a tag together with concurrent requests.
+    /// Checks a tag. Concurrent requests for the tag share one check.
     fn shared_check(self: Arc<Self>, key: LookupKey, tag: Tag) -> BoxFuture<'static, Result<Outcome, Error>> {
         Box::pin(async move {
             let clock = &self.fetcher.local.runtime.clock;
@@ -157,8 +165,8 @@ impl Mirror {
             let arrived = clock.monotonic();
             let is_shared_by_users = true;
             let (outcome, began) = look_up(&self.under_way, &key, is_shared_by_users, begin).await?;
-            // A check that was running already may have missed a push. The requests that joined it share a second
-            // check.
+            // A check that began before this request may have missed a push. Unless its answer is still fresh, the
+            // requests that joined it share a second check.
             if began >= arrived || self.find(&key, clock.monotonic()).is_some() {
                 return Ok(outcome);
             }
@@ -174,11 +182,12 @@ impl Mirror {
             return Ok(());
         };
         let clock = &*self.fetcher.local.runtime.clock;
+        // The answer about referrers is cached under a blob key, which cannot collide with the key of a tag.
         let key = LookupKey::blob(&RequestContext::anonymous(repository), subject);
         let gather = async {
             let mut problem = None;
             let listed = match upstream.referrers(repository, subject).await {
-                // Some registries deny what does not exist.
+                // Treat a denial as an empty list, because some registries deny access to content that does not exist.
                 Err(SourceError::Denied(_)) => Vec::new(),
                 listed => listed.map_err(TransferError::Source)?,
             };
@@ -288,7 +297,8 @@ impl Mirror {
         outcome
     }
 
-    /// Sets a tag to a manifest, which is copied first if necessary, unless that would give up a complete image.
+    /// Copies a manifest if necessary, and points the tag to it. If that would replace a complete image with an
+    /// incomplete one, starts a handover instead.
     async fn update_tag(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -319,7 +329,7 @@ impl Mirror {
         if self.fetcher.local.view()?.tag(repository, tag)?.as_ref() != Some(&digest) {
             let repository = repository.clone();
             let tag = tag.clone();
-            // Only the upstream registry decides whether its tags move.
+            // The tag is never immutable here, because only the upstream registry decides whether its tags move.
             self.fetcher
                 .local
                 .submit(Command::SetTag { repository, tag, digest, immutable: false })

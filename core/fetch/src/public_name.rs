@@ -1,4 +1,5 @@
-//! The names that the repositories of another registry have here, whether they are mirrored or imported.
+//! Maps a repository of another registry to its name on this node. The name is the same whether the repository is
+//! mirrored or imported.
 //!
 //! | asked as | repository of this node |
 //! |---|---|
@@ -23,13 +24,18 @@ pub fn is_docker(host: &str) -> bool {
     host.eq_ignore_ascii_case(DOCKER) || DOCKER_ALIASES.iter().any(|alias| host.eq_ignore_ascii_case(alias))
 }
 
-/// The repository of the registry `upstream` that a client requests.
+/// Maps a client's request to the local name of a repository of the registry `upstream`. Returns `None` if the request
+/// is not for that registry.
+///
+/// `upstream` is a host in lower case, with `_` in place of the `:` before a port.
 #[must_use]
 pub fn named(upstream: &str, context: &RequestContext) -> Option<UpstreamName> {
     let path = context.repository.as_str();
     let is_upstream = |host: &str| {
         upstream == host.to_ascii_lowercase().replace(':', "_") || (upstream == DOCKER && is_docker(host))
     };
+    // The client names the registry either with `?ns=` (the namespace) or at the start of the path. If it names none,
+    // it may mean docker.io, and `explicit` is false.
     let (remote_name, explicit) = match (&context.namespace, path.split_once('/')) {
         (Some(namespace), _) if !is_upstream(namespace) => return None,
         (_, Some((host, remote_name))) if is_upstream(host) => (remote_name, true),
@@ -44,11 +50,12 @@ pub fn named(upstream: &str, context: &RequestContext) -> Option<UpstreamName> {
     Some(UpstreamName { repository, explicit })
 }
 
-/// The local repository with the imported images, if any, that a client asks for when it uses this node as a mirror.
+/// The local name that the requested repository would have if it had been imported from another registry. Returns
+/// `None` if there is no such name, or if the client already used that name.
 #[must_use]
 pub fn imported(context: &RequestContext) -> Option<UpstreamName> {
     let host = context.namespace.as_deref().filter(|host| !is_docker(host)).unwrap_or(DOCKER);
-    // An agent sends a namespace that is not a host name.
+    // Ignore a namespace that is not a host name, such as the one that a Dockless agent sends.
     if !is_host(host) && !host.contains(':') {
         return None;
     }

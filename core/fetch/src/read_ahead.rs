@@ -1,8 +1,9 @@
-//! Fetches the next layers of an image from other members while a client pulls the earlier ones.
+//! Fetches the next layers of an image while a client pulls the earlier ones. The layers come from other members of the
+//! swarm, a group of nodes that pass blobs to each other in pieces.
 //!
 //! Clients download about three layers at a time. Three small layers have too few pieces to keep the links of a swarm
-//! busy. Engines lack the layers of an image from some position on, so the layers after the first requested one are
-//! likely wanted, and the layers before it are never fetched.
+//! busy. A container engine that lacks one layer of an image also lacks all later layers. So the layers after the first
+//! requested layer are fetched ahead, and the layers before it are not.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,20 +17,23 @@ use parking_lot::Mutex;
 use crate::fetcher::Fetcher;
 use crate::source::RequestContext;
 
-/// The most bytes that were fetched and that the client has not asked for: enough pieces for many members to pass on. This is
-/// also the most that a wrong guess costs.
+/// The maximum number of bytes that are fetched before the client asks for them.
+///
+/// This gives many members pieces to pass on, and it limits the cost of a wrong guess.
 const AHEAD_BYTES_MAX: u64 = 16 << 20;
 
-/// The most layers that were fetched and that the client has not asked for.
+/// The maximum number of layers that are fetched before the client asks for them.
 const AHEAD_LAYERS_MAX: usize = 16;
 
-/// Read-ahead begins after this many layers. A client that asks for fewer inspects the image, or has the other layers.
+/// Read-ahead begins once the client has requested this many layers. A client that requests fewer is only inspecting
+/// the image, or already has the other layers.
 const REQUESTED_MIN: usize = 2;
 
 /// The number of pulls that are remembered.
 const PULLS_MAX: usize = 1_000;
 
-/// Engines refuse images with more than about 128 layers. Longer lists are artifacts, of which clients pick parts.
+/// A manifest with more layers than this gets no read-ahead. Engines refuse images with more than about 128 layers, so
+/// it is an artifact, of which clients pull only some parts.
 const LAYERS_MAX: usize = 256;
 
 /// Follows the pulls of clients, and fetches their next layers.
@@ -39,6 +43,7 @@ pub struct ReadAhead {
     pulls: Lru<Client, Arc<Mutex<Pull>>>,
 }
 
+/// The repository that a client pulls from, and the client's address if it is known.
 type Client = (RepositoryName, Option<IpAddr>);
 
 struct Pull {
@@ -120,14 +125,14 @@ impl ReadAhead {
     async fn fetch_ahead(&self, context: &RequestContext, digest: &Digest) -> Result<(), Error> {
         let _found = self.fetcher.open_blob(context, digest).await?;
         if let Some(download) = self.fetcher.downloads.find(&context.repository, digest) {
-            // The transfer logs its failure.
+            // Ignore an error, because the download logs it already.
             let _ = download.whole().await;
         }
         Ok(())
     }
 }
 
-/// Records the request for a layer, and returns those that are fetched now.
+/// Records the request for a layer, and returns the layers to fetch ahead now.
 fn next_layers(layers: &mut [Layer], requested: &Digest) -> Vec<Digest> {
     let Some(layer) = layers.iter_mut().find(|layer| layer.digest == *requested) else { return Vec::new() };
     layer.state = State::Requested;
@@ -140,7 +145,7 @@ fn next_layers(layers: &mut [Layer], requested: &Digest) -> Vec<Digest> {
     let later = layers.iter_mut().skip_while(|layer| layer.state != State::Requested);
     let mut next = Vec::new();
     for layer in later.filter(|layer| layer.state == State::Unrequested).take(count) {
-        // A larger layer keeps the links busy by itself.
+        // Skip a layer that exceeds the remaining room: such a layer keeps the links busy by itself.
         if layer.size <= room {
             room -= layer.size;
             layer.state = State::Fetched;

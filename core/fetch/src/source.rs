@@ -1,4 +1,8 @@
 //! The trait [`Source`]: other places that have content, such as container engines and other nodes.
+//!
+//! Nodes work together in two ways. The nodes of a cluster share all metadata. The members of a swarm each have their
+//! own metadata, and copy content from each other. A delta is the difference between a blob and a similar blob that the
+//! receiver already has.
 
 use std::fmt;
 use std::ops::Range;
@@ -50,7 +54,7 @@ impl RequestContext {
 pub enum SourceKind {
     /// A container engine of this machine.
     Engine,
-    /// Another registry on the same machine (`swarm.beside`), or the storage of one that this node replaces.
+    /// Another registry on the same machine (`swarm.beside`), or the storage of a registry that this node replaces.
     Beside,
     /// The other nodes of a cluster. They share all metadata, so their blobs are linked to repositories here already.
     Cluster,
@@ -60,12 +64,14 @@ pub enum SourceKind {
     Ndn,
     /// A registry that this node mirrors. Its content is copied, including manifests.
     Upstream,
-    /// A registry that is being moved in. Its blobs are copied, and its manifests are passed on.
+    /// A registry that is being migrated to this node. Its blobs are copied, and its manifests are passed on to
+    /// clients.
     MovedIn,
 }
 
 impl SourceKind {
-    /// How a node gets the index of a layer from such a source; `None` if the sender has it.
+    /// How this node gets the index (the table of files) of a layer that comes from such a source. `None` if the
+    /// sending node already has the index.
     pub fn index_duty(self) -> Option<IndexDuty> {
         match self {
             Self::Cluster | Self::Member => None,
@@ -127,13 +133,15 @@ pub enum SourceBlob {
     Streamed(StreamedBlob),
 }
 
-/// A file of this machine in which the bytes of a blob arrive in any order. Each part is verified before it counts.
+/// A file of this machine in which the bytes of a blob arrive in any order. A part counts as arrived only after it is
+/// verified.
 #[async_trait]
 pub trait ArrivingFile: Send + Sync {
-    /// Waits until more than the first `held` bytes are there, and returns how many. `None` if the rest does not arrive.
+    /// Waits until more than `held` bytes at the start of the blob have arrived, and returns their number. Returns
+    /// `None` if the rest will not arrive.
     async fn grown(&self, held: u64) -> Option<u64>;
 
-    /// Reads what [`ArrivingFile::grown`] has counted, also with `sendfile`.
+    /// A reader for the bytes that [`ArrivingFile::grown`] has reported. It also supports `sendfile`.
     fn reader(&self) -> Option<Arc<dyn BlobRead>> {
         None
     }
@@ -142,7 +150,8 @@ pub trait ArrivingFile: Send + Sync {
     /// clients wait for.
     fn awaited(&self) {}
 
-    /// The bytes of the blob that other nodes have received meanwhile, on average. They will pass them on.
+    /// The average number of bytes of this blob that other nodes have received so far. Those nodes will pass the bytes
+    /// on.
     fn received_by_neighbours(&self) -> u64 {
         0
     }
@@ -162,7 +171,7 @@ pub trait ArrivingFile: Send + Sync {
     /// Pauses or resumes the requests for further parts, which a delta may make needless.
     fn set_paused(&self, _is_paused: bool) {}
 
-    /// The complete file; `None` if its pieces do not prove its digest.
+    /// The complete file; `None` if verifying its parts does not prove that the whole file has the right digest.
     fn whole(&self) -> Option<VerifiedFile>;
 
     /// Signals that the store has taken the file over and moved it.
@@ -180,15 +189,15 @@ pub struct StreamedBlob {
     /// The number of all bytes that have arrived so far, if some arrive out of order. While it grows, the transfer is
     /// not given up.
     pub arrived: Option<Arc<AtomicU64>>,
-    /// Reads other parts of the blob before their turn, if the node can send them: for clients that ask for a range.
-    /// After an error, the client must wait for the bytes to arrive in order.
+    /// Reads parts of the blob that have not arrived in order yet, if the node can send them. This serves range
+    /// requests. After an error, the client must wait for the bytes to arrive in order.
     pub ahead: Option<Arc<dyn BlobRead>>,
-    /// The file in which it arrives, if there is one: `ahead` reads what is there, and the store can take it over at the
-    /// end. If it does not become complete, `bytes` still has all bytes.
+    /// The file in which the blob arrives, if any. `ahead` reads from this file, and the store can take the file over
+    /// at the end. If the file stays incomplete, `bytes` still yields the whole blob.
     pub file: Option<Arc<dyn ArrivingFile>>,
     /// Called at the end with whether the bytes had the right digest.
     pub verdict: Box<dyn FnOnce(bool) + Send>,
-    /// The time limits of the download, which go on if another sender takes over.
+    /// The time limits of the download, which keep running if another sender takes over.
     pub attempts: Attempts,
 }
 
@@ -201,8 +210,10 @@ impl StreamedBlob {
     }
 }
 
-/// Whether to store a blob whose `size` only another member states. The blob may take half of the space that is free
-/// for caches, so that a wrong size neither fills the disk nor evicts anything.
+/// Whether there is room for a blob whose `size` is only the unverified claim of another member.
+///
+/// The blob may take half of the space that is free for caches, so that a wrong size neither fills the disk nor evicts
+/// anything.
 pub async fn fits_unconfirmed(runtime: &Runtime, size: u64) -> bool {
     let budget = runtime.budget.clone();
     let available =
@@ -236,7 +247,7 @@ pub enum SourceError {
     /// The source cannot provide this content, but works otherwise.
     #[error("{0}")]
     Refused(String),
-    /// A tag has moved to an image that the source cannot get yet, so a copy of the tag is outdated.
+    /// A tag has moved to an image that the source cannot get yet, so a cached copy of the tag is outdated.
     #[error("{0}")]
     Superseded(String),
     /// The content of the source is damaged or incomplete.
@@ -273,7 +284,7 @@ pub trait Source: Send + Sync {
         true
     }
 
-    /// Whether the source restricts access at present. Overridden where that can change.
+    /// Whether the source restricts access at present. A source overrides this method if the answer can change.
     fn is_private(&self) -> bool {
         self.traits().private
     }
@@ -300,8 +311,8 @@ pub trait Source: Send + Sync {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError>;
 
-    /// The `rest` of a blob, up to its end, for a source that is a single machine. `None` if the source does not have
-    /// the blob, or cannot begin in the middle.
+    /// Streams the byte range `rest`, which reaches to the end of the blob. Only for a source that is a single machine.
+    /// `None` if the source lacks the blob, or cannot begin in the middle.
     async fn resume_blob(
         &self,
         _context: &RequestContext,
@@ -311,8 +322,10 @@ pub trait Source: Send + Sync {
         Ok(None)
     }
 
-    /// A machine that sends the `rest` of a blob, and whose name is not among `tried`. Its stream ends at its first
-    /// failure: the caller chooses the next sender. A source of one machine has its label as its name.
+    /// Finds a machine that sends the `rest` of a blob and is not named in `tried`.
+    ///
+    /// The stream ends at the first failure, and the caller then chooses the next sender. If the source is a single
+    /// machine, the name of that machine is the label of the source.
     async fn sender(
         &self,
         context: &RequestContext,
@@ -337,8 +350,10 @@ pub trait Source: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// A range of a layer, its index or the order of its reads; `None` if the source does not offer it, so that the whole
-    /// blob must be read. A source of several nodes asks the next one if `is_right` refuses the bytes.
+    /// Fetches a part of a layer: a byte range, the layer's index, or the recorded order in which the layer is read.
+    ///
+    /// Returns `None` if the source does not offer the part, so that the whole blob must be read. A source that
+    /// consists of several nodes asks its next node if `is_right` rejects the bytes.
     ///
     /// # Errors
     /// [`SourceError`]: it gave no answer, or wrong bytes.
@@ -350,7 +365,8 @@ pub trait Source: Send + Sync {
         Ok(None)
     }
 
-    /// Asks for a delta to a blob that the machine `sender` is sending, which is named as in [`StreamedBlob::from`].
+    /// Asks for a delta in place of a blob that a machine is already sending. `sender` is the name of that machine, as
+    /// in [`StreamedBlob::from`].
     async fn delta(
         &self,
         _request: &DeltaRequest,
@@ -369,9 +385,11 @@ pub trait Source: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// The next page of repositories after `last`, for a source with too many to list at once; `None` for other
-    /// sources. The source sets its own time limits. The page is complete up to its `next`, and has about `limit` items
-    /// per node.
+    /// The next page of repositories after `last`, for a source that has too many to list at once. Other sources return
+    /// `None`.
+    ///
+    /// The source sets its own time limits. The page is complete up to its `next`, and has about `limit` items per
+    /// node.
     async fn page_of_repositories(
         &self,
         _principal: &Principal,
@@ -381,8 +399,8 @@ pub trait Source: Send + Sync {
         None
     }
 
-    /// Deletes the files of images that were deleted from this registry, if the source is the storage of one that this
-    /// node replaces.
+    /// Deletes the source's files of images that were deleted on this node. Applies only if the source is the storage
+    /// of a registry that this node replaces.
     async fn sweep(&self) -> Result<Swept, SourceError> {
         Ok(Swept::default())
     }
@@ -400,14 +418,15 @@ pub struct Swept {
     pub bytes: u64,
 }
 
-/// A registry that this node mirrors. The names of its repositories here begin with its own:
+/// A registry that this node mirrors. On this node, its repositories have the registry's name as a prefix:
 /// `docker.io/library/alpine`. Only the registry can change its tags.
 #[async_trait]
 pub trait Upstream: Send + Sync {
     /// Whether `repository` mirrors a repository of this registry.
     fn owns(&self, repository: &RepositoryName) -> bool;
 
-    /// The repository that a client may mean; `None` if it cannot be one of this registry.
+    /// The repository of this registry that a client's request may refer to; `None` if the request cannot be for this
+    /// registry.
     fn named(&self, context: &RequestContext) -> Option<UpstreamName>;
 
     /// How long an answer about a tag is used again.
@@ -416,7 +435,7 @@ pub trait Upstream: Send + Sync {
     /// The repositories in the catalog of the registry, with their names here; empty if it has no catalog.
     ///
     /// # Errors
-    /// [`SourceError`]: the list is not complete for the logins of this node.
+    /// [`SourceError`]: the complete list could not be read with the credentials of this node.
     async fn catalog(&self) -> Result<Vec<RepositoryName>, SourceError>;
 
     /// The referrers of a digest; empty if the registry does not list them.
@@ -432,16 +451,17 @@ pub trait Upstream: Send + Sync {
     /// Makes sure that a tag which was not found is gone, before its copy is deleted.
     ///
     /// # Errors
-    /// [`SourceError`]: the registry itself did not say so.
+    /// [`SourceError`]: the registry itself did not confirm that the tag is gone.
     async fn confirm_deletion(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), SourceError>;
 
     /// Whether the registry confirms that a repository has a blob. Does not download it.
     async fn has_blob(&self, repository: &RepositoryName, digest: &Digest) -> bool;
 
-    /// Whether this node uses credentials there, and must not share what only they give access to.
+    /// Whether this node logs in to the registry. If so, the node must not share content that requires the login.
     fn may_be_private(&self) -> bool;
 
-    /// Whether this node reads the repository with the login of a client, which it has only for a short time.
+    /// Whether this node reads the repository with the credentials of a client. The node has those credentials only for
+    /// a short time.
     fn needs_client_login(&self, _repository: &RepositoryName) -> bool {
         false
     }

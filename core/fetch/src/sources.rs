@@ -1,4 +1,5 @@
-//! The sources of a node, with their health and what each is known to lack.
+//! The sources of a node: the container engines, other nodes and registries from which it can fetch content. For each
+//! source, the node tracks its health and which content it is known to lack.
 
 pub(crate) mod absence;
 pub(crate) mod health;
@@ -21,6 +22,7 @@ use crate::sources::tracked::{Answers, TrackedSource};
 /// position when the list changes.
 pub struct Sources {
     list: ArcSwap<Arc<[Arc<TrackedSource>]>>,
+    /// The metric that counts the answers of each source.
     answers: Answers,
     clock: Arc<dyn Clock>,
 }
@@ -41,7 +43,7 @@ impl Sources {
         Arc::clone(&**self.list.load())
     }
 
-    /// Whether a source restricts access. Then users do not share lookups.
+    /// Whether a source restricts access. If so, requests of different users do not share one lookup.
     pub fn is_private(&self) -> bool {
         self.list.load().iter().any(|tracked| tracked.source.is_private())
     }
@@ -73,13 +75,15 @@ impl Sources {
         sources.into_iter().map(|tracked| tracked.source.clone()).collect()
     }
 
-    /// Where a blob came from. Fetchers share downloads, so `source` may be a position in another fetcher's list; if it
-    /// is beyond this list, the blob counts as stored here.
+    /// Converts the position of the source that sent a blob into the blob's origin.
+    ///
+    /// Several fetchers, each with its own list of sources, can share one download. So `source` may be a position in
+    /// another list. If the position is beyond the end of this list, the blob counts as stored on this node.
     pub fn origin_of_blob(&self, source: usize) -> Origin {
         if source < self.list.load().len() { Origin::Source(source) } else { Origin::Store }
     }
 
-    /// Whether a source stands for the other nodes of a swarm.
+    /// Whether the source at this position represents the other nodes of a swarm (a group of nodes that share images).
     pub fn is_member(&self, source: usize) -> bool {
         self.list.load()[source].traits.kind == SourceKind::Member
     }
@@ -103,8 +107,8 @@ impl Sources {
         self.upstream_of(repository).is_some_and(|tracked| tracked.health.lock().is_reliable(now))
     }
 
-    /// The repository of an upstream registry that a client may mean: by its host, or the default for names without
-    /// one.
+    /// The mirrored repository that a client's request may refer to. A registry that the client names by its host takes
+    /// precedence over the default registry for names without a host.
     pub fn upstream_name(&self, context: &RequestContext) -> Option<UpstreamName> {
         let sources = self.list.load();
         let upstreams = sources.iter().filter_map(|tracked| tracked.source.upstream());

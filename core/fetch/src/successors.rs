@@ -9,10 +9,10 @@ use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::Lru;
 use tokio::sync::Semaphore;
 
-/// The maximum number of unfinished handovers. A forgotten one begins again at the next pull.
+/// The maximum number of unfinished handovers. An evicted handover begins again at the next pull.
 const HANDOVERS_MAX: usize = 10_000;
 
-/// The number of successors that are downloaded at once, so that pulls keep most of the link.
+/// The number of successors that are downloaded at once, so that pulls keep most of the bandwidth.
 const DOWNLOADS_MAX: usize = 2;
 
 /// The unfinished handovers.
@@ -25,18 +25,22 @@ pub(crate) struct Successors {
 pub(crate) struct Handover {
     pub(crate) repository: RepositoryName,
     pub(crate) tag: Tag,
+    /// The manifest that the stored tag still points to.
     pub(crate) previous: Digest,
     pub(crate) successor: Digest,
     /// The images of the successor that must become complete.
     pub(crate) images: Vec<Digest>,
     /// Whether the latest request to the upstream registry confirmed the successor.
     pub(crate) is_confirmed: AtomicBool,
+    /// Whether an earlier attempt for the same successor has failed.
     pub(crate) is_retry: bool,
+    /// When this attempt failed, on the monotonic clock.
     pub(crate) failed_at: OnceLock<Duration>,
 }
 
 impl Handover {
-    /// Whether clients get the successor. After a failure they do not until it is complete.
+    /// Whether clients get the successor. After a failed download, they get the previous image until the successor is
+    /// complete.
     pub(crate) fn is_offered(&self) -> bool {
         self.is_confirmed.load(Ordering::Relaxed) && !self.is_retry && self.failed_at.get().is_none()
     }
@@ -65,6 +69,7 @@ impl Successors {
         self.handovers.remove(&(repository.clone(), tag.clone()));
     }
 
+    /// Whether `handover` is still the handover of its tag: it has been neither ended nor replaced.
     pub(crate) fn is_current(&self, handover: &Arc<Handover>) -> bool {
         self.find(&handover.repository, &handover.tag).is_some_and(|current| Arc::ptr_eq(&current, handover))
     }

@@ -1,8 +1,9 @@
-//! Reads a blob from the streams of a source without storing it. The end is returned only if the digest is right.
+//! Reads a blob from a source, such as another registry, without storing the blob. The last bytes are returned only if
+//! the digest is right.
 //!
 //! The blob is fetched in windows of a fixed size. When a client reads sequentially, each window is returned when it
 //! arrives, except the last one, which must wait for the digest. When a client starts at another offset, the whole blob
-//! is hashed first; bytes that are fetched again must have the same checksum.
+//! is hashed first, and a checksum of each window is kept. A window that is fetched again must match its checksum.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::source::{BlobStream, SourceError};
 /// The number of bytes that are fetched and checked together: the maximum size of a read.
 const WINDOW_BYTES: u64 = READ_BYTES_MAX as u64;
 
-/// The bytes of a blob from an offset on; `None` if it no longer exists.
+/// A future that opens a stream of a blob's bytes from some offset. It yields `None` if the blob no longer exists.
 pub type OpenedStream = BoxFuture<'static, Result<Option<BlobStream>, SourceError>>;
 
 struct Reader {
@@ -52,7 +53,7 @@ struct Transfer {
     unused: Bytes,
 }
 
-/// A blob whose unverified bytes `open` gives from any offset on. Used by one client.
+/// Creates a blob that is verified while one client reads it. `open` streams the unverified bytes from a given offset.
 pub fn verified_blob(
     digest: Digest,
     size: u64,
@@ -80,6 +81,7 @@ impl BlobRead for Reader {
         let mut state = self.state.lock().await;
         let start = offset - offset % WINDOW_BYTES;
         let is_in_order = offset <= state.returned;
+        // For a sequential read, hash up to and including this window. For any other read, hash the whole blob first.
         self.hash_through(&mut state, if is_in_order { start + 1 } else { self.size }).await?;
         if state.window_start != start || state.window.is_empty() {
             let bytes = self.fetch(&mut state, start).await?;
@@ -120,7 +122,7 @@ impl Reader {
 
     /// Fetches the window that begins at `start`, without checking it.
     async fn fetch(&self, state: &mut State, start: u64) -> Result<Bytes, StoreError> {
-        // Taken out, so that a failed response is not used again.
+        // Take the transfer out of the state, so that it is not used again if it fails.
         let mut transfer = match state.transfer.take().filter(|transfer| transfer.at == start) {
             Some(transfer) => transfer,
             None => self.begin(start).await.map_err(failed)?,

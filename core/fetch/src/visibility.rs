@@ -1,7 +1,8 @@
-//! Finds out which mirrored repositories need the credentials of this node, and so are private in a swarm.
+//! Finds out which mirrored repositories can only be read with the credentials of this node. The swarm (the group of
+//! nodes that this node shares images with) treats those repositories as private.
 //!
 //! Many nodes log in only for a higher rate limit, so the registry is asked whether it shows a repository to anonymous
-//! callers too. Until it has said so, the repository is private.
+//! callers too. The repository counts as private until the registry has confirmed anonymous access.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,8 @@ const CHECK_HOLDS: Duration = Duration::from_secs(10);
 /// The time limit for a check, which a pull may wait for.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The maximum number of checks in the background. A list of repositories would otherwise start one for each.
+/// The maximum number of checks in the background. Without a limit, listing the repositories would start a check for
+/// each repository.
 const BACKGROUND_MAX: usize = 4;
 
 /// The answers of upstream registries to anonymous requests.
@@ -45,6 +47,7 @@ struct Visibility {
 }
 
 impl Visibilities {
+    /// Clears the cached answers.
     pub(crate) fn forget(&self) {
         self.known.store(Arc::new(Lru::new(REPOSITORIES_MAX)));
     }
@@ -82,7 +85,8 @@ impl Visibilities {
         true
     }
 
-    /// Asks the upstream registry whether a repository is public, if a check is due. `new` is a manifest just fetched.
+    /// Asks the upstream registry whether a repository is public, if a check is due. `new` is the manifest that was
+    /// just fetched from the repository, if any.
     pub async fn check(self: &Arc<Self>, repository: &RepositoryName, new: Option<&Digest>) {
         let Some(manifest) = self.manifest_to_check(repository, new) else { return };
         let this = self.clone();
@@ -118,7 +122,8 @@ impl Visibilities {
         if let Some(new) = new {
             return Some(new.clone());
         }
-        // Prefer a tagged manifest: registries delete untagged ones, which would look like a refusal.
+        // Prefer a tagged manifest: registries delete untagged manifests, and a deleted manifest would look like denied
+        // access.
         if let Ok(mut tags) = view.tags(repository, None, 1)
             && let Some((_, digest)) = tags.pop()
         {

@@ -1,5 +1,9 @@
 //! Builds the index of a layer in one pass, dividing the layer into spans that can be decompressed independently. The
 //! same layer always gives the same spans.
+//!
+//! The "stored" bytes of a span are its bytes as a reader fetches them, which are usually compressed. To start in the
+//! middle of a gzip stream, a span also needs a checkpoint (the bit at which it starts) and a window (the 32 KiB of
+//! output before it).
 
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Algorithm, Digest};
@@ -17,6 +21,7 @@ use crate::{IndexError, refused};
 const SPAN_BYTES: usize = 1 << 20;
 /// A layer may decompress to this multiple of its size, plus [`TAR_BYTES_FREE`]. Real layers stay below ten times.
 const RATIO_MAX: u64 = 100;
+/// The decompressed size that every layer is allowed, however small it is.
 const TAR_BYTES_FREE: u64 = 256 << 20;
 
 /// Builds an index from the bytes of a layer, pushed in order. The caller must verify the layer's digest.
@@ -25,9 +30,9 @@ pub struct Builder {
     size: u64,
     layout: Layout,
     compression: Compression,
-    /// `None` until the first bytes have told the compression.
+    /// `None` until the first bytes have revealed the compression.
     codec: Option<Codec>,
-    /// The stored bytes of the current span, and what follows them.
+    /// The stored bytes of the current span, and any input after them that is not processed yet.
     pending: Vec<u8>,
     spans: Spans,
     /// See [`Builder::with_digest_of_input`].
@@ -46,9 +51,10 @@ enum Codec {
 /// The finished spans and the entries collected so far.
 struct Spans {
     done: Vec<Span>,
+    /// The compressed windows of the finished spans, concatenated.
     windows: Vec<u8>,
     entries: Collector,
-    /// `None` if the digest of the layer is its diff ID.
+    /// Computes the diff ID, the digest of the tar archive. `None` if the diff ID equals the digest of the layer.
     diff_id: Option<Hasher>,
     span_bytes: usize,
     tar_bytes_max: u64,
@@ -80,8 +86,10 @@ impl Builder {
         })
     }
 
-    /// States whether the digest is that of the bytes that follow, which is not so for an encrypted layer. An archive
-    /// without compression is then not hashed again for its diff ID.
+    /// States whether the layer's digest is the digest of the pushed bytes. For an encrypted layer it is not.
+    ///
+    /// If it is, and the layer is not compressed, the digest also serves as the diff ID, which saves hashing the
+    /// archive again.
     #[must_use]
     pub fn with_digest_of_input(self, is_digest_of_input: bool) -> Self {
         Self { is_digest_of_input, ..self }
@@ -136,6 +144,7 @@ impl Builder {
                     match pause {
                         Pause::InputUsedUp => break,
                         Pause::OutputFull => inflater.grow(SPAN_BYTES / 2),
+                        // End the span at this block boundary if the span is full, or if it is the gzip header.
                         Pause::Block(bits) if used > 0 && (is_full || spans.done.is_empty()) => {
                             spans.close_blocks(inflater, *checkpoint, &pending[..used])?;
                             *checkpoint = Checkpoint { bits, byte: pending[used - 1] };
@@ -150,6 +159,7 @@ impl Builder {
         Ok(())
     }
 
+    /// Chooses the codec from the first bytes, and then processes those bytes.
     fn begin(&mut self) -> Result<(), IndexError> {
         self.compression = Compression::of(&self.pending);
         let is_plain = self.is_digest_of_input && self.compression == Compression::None;
@@ -209,6 +219,7 @@ impl Builder {
 }
 
 impl Spans {
+    /// Passes decompressed bytes to the hasher of the diff ID and to the collector of the entries.
     fn take_tar(&mut self, tar: &[u8]) -> Result<(), IndexError> {
         if self.entries.position + tar.len() as u64 > self.tar_bytes_max {
             let limit = self.tar_bytes_max >> 20;
@@ -237,6 +248,7 @@ impl Spans {
         Ok(length >= self.span_bytes)
     }
 
+    /// Finishes a span of a gzip layer. The first span is the gzip header, which needs no window.
     fn close_blocks(
         &mut self,
         inflater: &Inflater,
@@ -255,6 +267,7 @@ impl Spans {
         )
     }
 
+    /// Finishes the current span, unless it is empty.
     fn close(&mut self, stored: &[u8], checkpoint: Checkpoint, window: &[u8]) -> Result<(), IndexError> {
         if stored.is_empty() {
             return Ok(());

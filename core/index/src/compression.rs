@@ -7,7 +7,7 @@ use zstd::stream::raw::{Decoder, Operation as _};
 
 use crate::{IndexError, refused};
 
-/// The most output of one step.
+/// The maximum output of one step, for plain and zstd layers.
 const STEP_BYTES: usize = 128 << 10;
 
 /// The compression of a layer.
@@ -22,12 +22,13 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// Detects the compression from the first four bytes. Container engines also ignore the media type, which is often
-    /// wrong.
+    /// Detects the compression from the first four bytes. The media type is ignored, as container engines do, because
+    /// it is often wrong.
     #[must_use]
     pub fn of(start: &[u8]) -> Self {
         match start {
             [0x1f, 0x8b, 8, ..] => Self::Gzip,
+            // The second pattern is a skippable zstd frame.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Self::Zstd,
             _ => Self::None,
         }
@@ -62,8 +63,8 @@ impl Decompressor {
         Ok(Self { codec, output: Vec::new() })
     }
 
-    /// Consumes some of `input`, and returns the next output, which may be empty. `None` once the input is used up and
-    /// no output is left. A step ends at the end of a zstd frame.
+    /// Consumes some of `input`, and returns the next output, which may be empty. Returns `None` once the input is used
+    /// up and no output is left. A step never crosses the end of a zstd frame.
     ///
     /// # Errors
     /// The compressed data is damaged.

@@ -2,7 +2,7 @@
 //!
 //! Each entry is: kind (1 byte), mode (2), uid, gid (4 each), time (8), nanoseconds, major, minor (4 each), size and
 //! offset of the content in the archive (8 each), path, link target, the number of extended attributes (2), and their
-//! names and values. Strings have a length of 2 bytes. Numbers are little-endian.
+//! names and values. Each string is preceded by its length (2 bytes). Numbers are little-endian.
 
 use std::io::{Read as _, Write as _};
 
@@ -11,19 +11,22 @@ use dockless_tar::{Entry, Event, Extensions, Kind, Limits, Reader};
 
 use crate::{IndexError, quoted, refused};
 
-/// The most entries of a layer. The largest public images have about 300,000 in all.
+/// The maximum number of entries in a layer. The largest public images have about 300,000 in all their layers.
 pub(crate) const ENTRIES_MAX: u64 = 500_000;
-/// The size of the table before compression.
+/// The maximum size of the table before compression.
 const TABLE_BYTES_MAX: usize = 128 << 20;
-/// The limits of Linux: `PATH_MAX` without the NUL, `NAME_MAX`, and the extended attributes that EROFS can hold.
+/// Linux's `PATH_MAX`, without the NUL.
 const PATH_BYTES_MAX: usize = 4095;
+/// Linux's `NAME_MAX`.
 const NAME_BYTES_MAX: usize = 255;
+/// The maximum total size of an entry's extended attributes, so that the EROFS file system can hold them.
 pub(crate) const ATTRIBUTE_BYTES_MAX: usize = 60 << 10;
-/// What the names of extended attributes begin with in a tar archive.
+/// The prefix of the names of extended attributes in a tar archive.
 pub(crate) const ATTRIBUTE_PREFIX: &str = "SCHILY.xattr.";
 
 const LIMITS: Limits =
     Limits { extension_bytes_max: 1 << 20, headers_max: 4 * ENTRIES_MAX, verify_checksums: true };
+/// The table stores the kind of an entry as its position in this array.
 const KINDS: [Kind; 7] =
     [Kind::File, Kind::Directory, Kind::Symlink, Kind::HardLink, Kind::Character, Kind::Block, Kind::Fifo];
 
@@ -100,7 +103,8 @@ impl Collector {
         self.table.write_all(&bytes).map_err(|error| refused(error.to_string()))
     }
 
-    /// The compressed table. Like Go, this accepts an archive without the padding of its last file and its end mark.
+    /// Returns the compressed table. Like Go's tar reader, this accepts an archive that lacks the end marker and the
+    /// padding after the last file.
     pub(crate) fn finish(self) -> Result<Vec<u8>, IndexError> {
         if self.reader.is_within_entry() {
             return Err(refused("is not usable as a file system: its tar archive ends within an entry"));
@@ -165,7 +169,7 @@ impl Entries {
     }
 }
 
-/// Refuses what Linux cannot represent.
+/// Refuses an entry that Linux cannot represent.
 fn validate(entry: &Entry) -> Result<(), IndexError> {
     let is_name = |name: &[u8]| (1..=NAME_BYTES_MAX).contains(&name.len()) && name != b"." && name != b"..";
     let is_text = |text: &[u8]| text.len() <= PATH_BYTES_MAX && !text.contains(&0);

@@ -1,8 +1,8 @@
 //! Writes the metadata of an EROFS file system whose files point into the tar archives of the layers
 //! (`fs/erofs/erofs_fs.h` of Linux).
 //!
-//! The device is the metadata, followed by each archive. Blocks have 512 bytes like those of tar, which Linux supports
-//! since 6.4.
+//! The block device consists of the metadata, followed by each archive. Blocks have 512 bytes, as in tar. Linux
+//! supports this block size since version 6.4.
 
 use bytes::BufMut as _;
 
@@ -16,7 +16,8 @@ const PAGE_BYTES: u64 = 64 << 10;
 const SUPERBLOCK_START: usize = 1024;
 const UUID_START: usize = SUPERBLOCK_START + 48;
 const INODES_START: usize = SUPERBLOCK_START + 128;
-/// An inode's number is its position in these units.
+/// The unit in which inodes are addressed: a directory entry refers to an inode by its byte position divided by this
+/// size.
 const SLOT_BYTES: usize = 32;
 const INODE_BYTES: usize = 64;
 const DIRECTORY_ENTRY_BYTES: usize = 12;
@@ -35,10 +36,10 @@ pub struct Metadata {
     pub device_size: u64,
 }
 
-/// Writes the metadata of `tree`, whose layers have archives of these sizes.
+/// Writes the metadata of `tree`. `tar_sizes` has the size of each layer's archive.
 ///
 /// # Errors
-/// The archives have more than 2 TiB together.
+/// The archives are larger than 2 TiB in total.
 ///
 /// # Panics
 /// If the tree has files in more layers than `tar_sizes` has entries.
@@ -97,6 +98,7 @@ pub fn write(tree: &Tree, tar_sizes: &[u64]) -> Result<Metadata, IndexError> {
     superblock.put_u16_le(BLOCK_BYTES.ilog2() as u16);
     superblock.put_u16_le((positions[Tree::ROOT] / SLOT_BYTES) as u16);
     superblock.put_u64_le(inodes.len() as u64);
+    // The build time is zero.
     superblock.put_bytes(0, 12);
     superblock.put_u32_le(blocks);
     // Derive the UUID from the content: overlayfs keeps the inode number of a changed file only if its layers have
@@ -119,7 +121,9 @@ fn put_inode(mut to: &mut [u8], id: InodeId, inode: &Inode, start: u64, size: u6
     to.put_u16_le(attribute_units as u16);
     to.put_u32_le(inode.mode());
     to.put_u64_le(size);
+    // This field holds either the device number or the first block of the content.
     to.put_u32_le(if size == 0 { inode.device() } else { (start / BLOCK_BYTES as u64) as u32 });
+    // The inode number for `stat`, which starts at 1, and then the owner and the group.
     for number in [id as u32 + 1, inode.uid, inode.gid] {
         to.put_u32_le(number);
     }
@@ -150,6 +154,7 @@ fn put_directory(to: &mut Vec<u8>, tree: &Tree, id: InodeId, parent: InodeId, po
         for (name, child) in block {
             to.put_u64_le((positions[*child] / SLOT_BYTES) as u64);
             to.put_u16_le(name_start as u16);
+            // The file type, as EROFS numbers it.
             to.put_u16_le(match tree.inodes()[*child].content {
                 Content::File { .. } => 1,
                 Content::Directory { .. } => 2,
@@ -166,11 +171,12 @@ fn put_directory(to: &mut Vec<u8>, tree: &Tree, id: InodeId, parent: InodeId, po
     }
 }
 
-/// The extended attributes as they follow an inode.
+/// Encodes the extended attributes, which are stored directly after the inode.
 fn attributes(inode: &Inode) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (name, value) in &inode.attributes {
         let Some((prefix, rest)) = attribute_prefix(name) else { continue };
+        // Put a header of zeros before the first attribute.
         bytes.resize(bytes.len().max(ATTRIBUTES_HEADER_BYTES), 0);
         bytes.put_slice(&[rest.len() as u8, prefix]);
         bytes.put_u16_le(value.len() as u16);

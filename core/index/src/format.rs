@@ -1,4 +1,5 @@
-//! The index as a file, which nodes store and exchange. Version 1; numbers are little-endian.
+//! The file format of a layer's index, which nodes store and exchange. The index lists the tar entries of the layer,
+//! and divides the layer into spans. This is version 1; numbers are little-endian.
 //!
 //! ```text
 //! prefix   "dki1", the length of the head (4), its CRC-32 (4)
@@ -10,8 +11,12 @@
 //! parts    the entries, then the windows, each compressed with zstd. The head has their length and CRC-32 (4 each).
 //! ```
 //!
-//! A span is a part of the layer that can be decompressed alone. For gzip that takes its checkpoint (the bit at which
-//! it starts) and its window (the 32 KiB of output before it). Only the head stays in memory.
+//! A span is a range of the layer that can be decompressed alone. Its "stored" bytes are the bytes before
+//! decompression. To decompress a gzip span, a reader needs its checkpoint (the bit at which it starts) and its window
+//! (the 32 KiB of output before it).
+//!
+//! A part is a section of the file after the head. In the head, "the part of" something means the length and CRC-32 of
+//! that section. Only the head stays in memory.
 
 use std::ops::Range;
 
@@ -23,13 +28,13 @@ use crate::compression::Compression;
 use crate::entries::{Entries, put_string, take_string};
 use crate::gzip::{Checkpoint, Inflater, WINDOW_BYTES};
 
-/// The length of the prefix, which tells the length of the head.
+/// The length of the prefix, which contains the length of the head.
 pub const PREFIX_BYTES: usize = 12;
-/// The largest index. A typical index is 1 % of the size of its layer.
+/// The maximum size of an index. A typical index is 1 % of the size of its layer.
 pub const INDEX_BYTES_MAX: usize = 256 << 20;
-/// The longest span, stored or decompressed.
+/// The maximum length of a span, both stored and decompressed.
 pub(crate) const SPAN_BYTES_MAX: usize = 16 << 20;
-/// The largest tar archive.
+/// The maximum size of a tar archive.
 pub(crate) const TAR_BYTES_MAX: u64 = 256 << 30;
 
 /// The offset of the CRC-32 in the prefix.
@@ -37,7 +42,7 @@ const CRC_START: usize = 8;
 const MAGIC: &[u8] = b"dki1";
 const COMPRESSIONS: [Compression; 3] = [Compression::None, Compression::Gzip, Compression::Zstd];
 
-/// What the spans of an index divide.
+/// Which bytes an index divides into spans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
     /// The spans divide the layer itself. Each span can be downloaded alone.
@@ -57,8 +62,9 @@ pub struct LayerIndex {
     pub diff_id: Digest,
     /// Its compression.
     pub compression: Compression,
-    /// What the spans divide.
+    /// Which bytes are divided into spans.
     pub layout: Layout,
+    /// Whether the layer consists of several concatenated gzip streams (members).
     pub(crate) has_several_members: bool,
     pub(crate) entries: Part,
     pub(crate) spans: Vec<Span>,
@@ -101,7 +107,7 @@ impl Part {
 }
 
 impl LayerIndex {
-    /// The length of prefix and head together, from the first [`PREFIX_BYTES`].
+    /// Reads the combined length of the prefix and the head from the first [`PREFIX_BYTES`].
     ///
     /// # Errors
     /// [`IndexError::Damaged`].
@@ -125,7 +131,7 @@ impl LayerIndex {
         Ok(index)
     }
 
-    /// Decodes the beginning of a file.
+    /// Decodes the head. `file` only needs to contain the prefix and the head.
     ///
     /// # Errors
     /// [`IndexError::Damaged`].
@@ -201,7 +207,8 @@ impl LayerIndex {
         self.spans.last().map_or(0, |span| span.tar.end)
     }
 
-    /// The size of what the spans divide: the layer, or its tar archive for [`Layout::Unpacked`].
+    /// The total stored size of the spans. This is the size of the layer, or of its tar archive for
+    /// [`Layout::Unpacked`].
     #[must_use]
     pub fn stored_size(&self) -> u64 {
         self.spans.last().map_or(0, |span| span.stored.end)
@@ -213,13 +220,15 @@ impl LayerIndex {
         self.spans.len()
     }
 
-    /// The span with this byte of the tar archive; [`LayerIndex::span_count`] after the end.
+    /// The span that contains this offset of the tar archive. For an offset past the end, returns
+    /// [`LayerIndex::span_count`].
     #[must_use]
     pub fn span_at_tar(&self, offset: u64) -> usize {
         self.spans.partition_point(|span| span.tar.end <= offset)
     }
 
-    /// The span with this stored byte; [`LayerIndex::span_count`] after the end.
+    /// The span that contains this offset of the stored bytes. For an offset past the end, returns
+    /// [`LayerIndex::span_count`].
     #[must_use]
     pub fn span_at_stored(&self, offset: u64) -> usize {
         self.spans.partition_point(|span| span.stored.end <= offset)
@@ -264,7 +273,8 @@ impl LayerIndex {
         stored.len() == length(&span.stored) && span_sha256(stored) == span.sha256
     }
 
-    /// The bytes of the tar archive in a verified span. `window` has the bytes of [`LayerIndex::window_range`].
+    /// Decompresses a verified span into its range of the tar archive. `window` has the bytes of
+    /// [`LayerIndex::window_range`].
     ///
     /// # Errors
     /// [`IndexError::Damaged`].

@@ -1,11 +1,15 @@
 //! Decompresses gzip from a checkpoint: the boundary of a deflate block, with the 32 KiB of output before it.
+//!
+//! Those 32 KiB are called the window. The input from one checkpoint to the next is called a span. A gzip file consists
+//! of one or more members, each with a header, deflate blocks and a trailer.
 
 pub(crate) use dockless_inflate::WINDOW_BYTES;
 use dockless_inflate::{Inflate, Status};
 
 use crate::{IndexError, refused};
 
-/// The length of a member's trailer (CRC-32 and size). The trailer is skipped; the layer's diff ID is checked instead.
+/// The length of a member's trailer (CRC-32 and size). The trailer is skipped; the digest of the decompressed layer
+/// (its diff ID) is checked instead.
 const TRAILER_BYTES: usize = 8;
 
 /// Where a block begins within a byte.
@@ -71,7 +75,7 @@ impl Inflater {
         Ok(inflater)
     }
 
-    /// Continues in `input`, which holds the span from its first byte.
+    /// Continues decompressing. `input` must hold the span from its first byte, including the bytes already consumed.
     pub(crate) fn run(&mut self, input: &[u8]) -> Result<Pause, IndexError> {
         loop {
             let rest = &input[self.consumed..];
@@ -112,7 +116,8 @@ impl Inflater {
         self.buffer.resize(self.buffer.len() + bytes, 0);
     }
 
-    /// The 32 KiB of output before the span. Only valid in the builder: `resume` does not fill this part of the buffer.
+    /// The 32 KiB of output before the span. Only valid for an inflater created by `new`, because `resume` does not
+    /// fill this part of the buffer.
     pub(crate) fn window(&self) -> &[u8] {
         &self.buffer[..WINDOW_BYTES]
     }
@@ -139,11 +144,12 @@ impl Inflater {
     }
 }
 
-/// `window` with zeros in place of the bytes that the span does not refer to, which makes it several times smaller once
-/// compressed.
+/// Returns a copy of `window` in which the bytes that the span does not refer to are zero. The copy compresses several
+/// times better.
 ///
-/// The start of the span is decompressed with two windows whose bytes spell their own position. Where the outputs
-/// differ, a byte came from the window.
+/// To find the bytes in use, the start of the span is decompressed twice, with two artificial windows. These windows
+/// differ at every position, and the two bytes at a position together encode that position. So wherever the two outputs
+/// differ, the byte came from the window, and the two values reveal from where.
 pub(crate) fn sparse_window(
     checkpoint: Checkpoint,
     window: &[u8],

@@ -1,8 +1,10 @@
-//! Indexes of layers, for reading any file of an image without the rest. No I/O, and no panic on any input.
+//! Indexes of layers. An index lets a reader get any file of an image without reading the rest of the image. This crate
+//! does no I/O, and does not panic on any input.
 //!
-//! An index lists the entries of a layer, and divides the layer into spans. Each span has a digest, and can be
-//! decompressed alone. A [`Builder`] makes the index in one pass. A [`Tree`] merges the entries of an image's layers,
-//! an [`OverlayLayer`] holds a single layer for overlayfs, and [`erofs`] writes either as a file system for the kernel.
+//! An index lists the entries of a layer, and divides the layer into byte ranges called spans. Each span has a digest,
+//! and can be decompressed alone. A [`Builder`] makes the index in one pass. A [`Tree`] merges the entries of an
+//! image's layers, an [`OverlayLayer`] holds a single layer for overlayfs, and [`erofs`] writes either of the two as a
+//! file system for the kernel.
 
 mod builder;
 mod compression;
@@ -31,7 +33,7 @@ pub enum IndexError {
     /// The layer's compression does not allow small spans. Index it with [`Layout::Unpacked`] instead.
     #[error("can only be decompressed from its beginning")]
     NotSeekable,
-    /// The index is damaged or has an unknown format, or a span does not fit it.
+    /// The index is damaged or has an unknown format, or a span does not match the index.
     #[error("has a damaged index")]
     Damaged,
 }

@@ -1,4 +1,7 @@
 //! Converts an index to a ztoc, the FlatBuffer that soci-snapshotter (SOCI, Seekable OCI) reads.
+//!
+//! Both formats list the files of a layer, and divide the layer into spans that can be decompressed alone. An "index
+//! span" is a span of this project's index. A "SOCI span" consists of one or more index spans.
 
 use std::ops::Range;
 
@@ -18,7 +21,8 @@ pub const BUILD_TOOL: &str = "dockless";
 /// Maximum number of spans. A ztoc is built in memory, and takes 32 KiB for each span.
 const SPANS_MAX: usize = 8192;
 
-/// Whether SOCI can read a layer with this index. SOCI releases before 0.14 stop at the end of a gzip member.
+/// Whether SOCI can read a layer with this index. Layers with several gzip members are excluded, because SOCI releases
+/// before 0.14 stop after the first member.
 #[must_use]
 pub fn is_supported(index: &LayerIndex) -> bool {
     (index.layout, index.compression) == (Layout::Seekable, Compression::Gzip)
@@ -26,8 +30,10 @@ pub fn is_supported(index: &LayerIndex) -> bool {
         && (2..=SPANS_MAX).contains(&index.spans.len())
 }
 
-/// The number of the first index span in each SOCI span. SOCI has no span for the gzip header, and its usual span size
-/// of 4 MiB keeps the ztoc small.
+/// The number of the first index span in each SOCI span.
+///
+/// Index span 0 is skipped, because it is the gzip header, for which SOCI has no span. The other index spans are
+/// grouped to about 4 MiB, SOCI's usual span size, which keeps the ztoc small.
 fn first_spans(index: &LayerIndex) -> impl Iterator<Item = usize> {
     // An index span has 1 MiB for each GiB of the layer, up to 4 MiB.
     let index_span_mib = index.size.div_ceil(1 << 30).clamp(1, 4);
@@ -45,7 +51,8 @@ pub fn span_ranges(index: &LayerIndex) -> Vec<Range<u64>> {
         .collect()
 }
 
-/// The ztoc of an index file for which [`is_supported`] holds, with the SHA-256 of each of its [`span_ranges`].
+/// Builds the ztoc from an index file. [`is_supported`] must be true for the index. `digests` has the SHA-256 of each
+/// range that [`span_ranges`] returns.
 ///
 /// # Errors
 /// [`IndexError::Damaged`].
@@ -71,6 +78,7 @@ pub fn ztoc(file: &[u8], digests: &[Digest]) -> Result<Vec<u8>, IndexError> {
         return Err(IndexError::Damaged);
     }
     let mut checkpoints = Vec::with_capacity(12 + count * (17 + WINDOW_BYTES));
+    // The header has the number of checkpoints and the span size.
     checkpoints.put_u32_le(count as u32);
     checkpoints.put_u64_le(4 << 20);
     for number in first_spans(&index) {
@@ -84,6 +92,7 @@ pub fn ztoc(file: &[u8], digests: &[Digest]) -> Result<Vec<u8>, IndexError> {
     let digests = builder.create_vector(&digests);
     let checkpoints = builder.create_vector(&checkpoints);
     let table = builder.start_table();
+    // SOCI stores the number of the last span, not the count.
     builder.push_slot_always(slot(1), count as i32 - 1);
     builder.push_slot_always(slot(2), digests);
     builder.push_slot_always(slot(3), checkpoints);

@@ -11,10 +11,12 @@ pub use self::overlay::{OverlayLayer, OverlayLayers};
 use crate::entries::{ATTRIBUTE_PREFIX, Entries};
 use crate::{IndexError, quoted, refused};
 
-/// The most files that the layers of an image create together, and the most bytes of their names and attributes.
+/// The maximum number of files that all layers of an image create together.
 const INODES_MAX: usize = 1_000_000;
+/// The maximum total size of the names, link targets and extended attributes of those files.
 const TEXT_BYTES_MAX: usize = 128 << 20;
-/// The most names that are looked up while a tree is built, so that chains of links cannot keep a core busy.
+/// The maximum number of path components that are looked up while a tree is built, so that chains of links cannot keep
+/// a core busy.
 const STEPS_MAX: u64 = 50_000_000;
 /// Maximum number of symbolic links that Linux follows in one path.
 const LINKS_MAX: u32 = 40;
@@ -179,10 +181,13 @@ impl Tree {
 /// Builds a `Tree` by applying the layers of an image in order.
 pub struct TreeBuilder {
     inodes: Vec<Inode>,
-    /// The entries of directories.
+    /// The entries of each directory, by the id of the directory.
     directories: BTreeMap<InodeId, Directory>,
     layer: usize,
+    /// The estimated memory for names, link targets and attributes, including a fixed overhead for names and
+    /// attributes.
     text_bytes: usize,
+    /// The number of path components looked up so far.
     steps: u64,
 }
 
@@ -196,7 +201,7 @@ enum IfMissing {
 #[derive(Default)]
 struct Directory {
     children: BTreeMap<Box<[u8]>, Child>,
-    /// Nothing below this directory comes from an earlier layer than this.
+    /// Everything below this directory comes from this layer or a later one.
     oldest_layer: usize,
 }
 
@@ -204,7 +209,7 @@ struct Directory {
 #[derive(Clone, Copy)]
 struct Child {
     id: InodeId,
-    /// The last layer that named it.
+    /// The last layer that has this entry, or a path that leads through it.
     layer: usize,
 }
 
@@ -232,7 +237,7 @@ impl TreeBuilder {
     /// Applies the next layer.
     ///
     /// # Errors
-    /// An entry leaves the tree or cannot be created, or a limit is exceeded.
+    /// An entry's path leads out of the root, an entry cannot be created, or a limit is exceeded.
     pub fn apply(&mut self, entries: &Entries) -> Result<(), IndexError> {
         let mut links_without_target = Vec::new();
         for next in entries.iter() {
@@ -241,6 +246,7 @@ impl TreeBuilder {
                 links_without_target.push(entry);
             }
         }
+        // Try these hard links again, because their targets may have come later in the archive.
         for link in links_without_target {
             if !self.add(&link, 0)? {
                 let path = quoted(&link.path);
@@ -260,6 +266,7 @@ impl TreeBuilder {
         let attribute_bytes: usize =
             entry.attributes.iter().map(|(name, value)| 64 + name.len() + value.len()).sum();
         self.text_bytes += entry.link.len() + attribute_bytes;
+        // The entry with an empty path describes the root directory.
         if name.is_empty() {
             self.inodes[Tree::ROOT] = self.inode(entry, offset);
             return Ok(true);
@@ -275,6 +282,7 @@ impl TreeBuilder {
         if whiteout == Some(Whiteout::Opaque) {
             self.hide_lower_layers(parent);
         } else if let Some(Whiteout::Of(hidden)) = whiteout {
+            // A whiteout deletes only what lower layers created, so an entry of this layer stays.
             match existing(self, hidden) {
                 Some(child) if child.layer == self.layer => self.hide_lower_layers(child.id),
                 _ => {
@@ -295,6 +303,7 @@ impl TreeBuilder {
             self.link(parent, name, target.id)?;
         } else {
             let inode = self.inode(entry, offset);
+            // A directory that replaces a directory keeps the id, and thus the children.
             let id = match existing(self, name) {
                 Some(Child { id, .. }) if inode.is_directory() && self.inodes[id].is_directory() => {
                     self.inodes[id] = inode;
@@ -347,6 +356,7 @@ impl TreeBuilder {
         &mut self.directories.entry(directory).or_default().children
     }
 
+    /// Adds or replaces an entry of a directory, and enforces the size limits.
     fn link(&mut self, directory: InodeId, name: &[u8], id: InodeId) -> Result<(), IndexError> {
         let layer = self.layer;
         if self.children(directory).insert(name.into(), Child { id, layer }).is_none() {
@@ -414,7 +424,7 @@ impl TreeBuilder {
         Ok(Some(at))
     }
 
-    /// Removes everything below a directory that this layer has not named.
+    /// Removes the content of lower layers below the directory `top`. Only entries that the current layer has stay.
     fn hide_lower_layers(&mut self, top: InodeId) {
         let mut unvisited = vec![top];
         while let Some(id) = unvisited.pop() {
@@ -428,7 +438,7 @@ impl TreeBuilder {
         }
     }
 
-    /// The files that are left, numbered breadth-first.
+    /// Returns the tree of the files that remain after all layers, numbered breadth-first.
     #[must_use]
     pub fn finish(mut self) -> Tree {
         let mut new_ids = vec![None; self.inodes.len()];
@@ -462,7 +472,8 @@ impl TreeBuilder {
     }
 }
 
-/// The number that EROFS has for an attribute's namespace, and the rest of its name.
+/// Splits the name of an extended attribute into its namespace, as the EROFS file system numbers it, and the rest of
+/// the name.
 pub(crate) fn attribute_prefix(name: &str) -> Option<(u8, &str)> {
     match name {
         "system.posix_acl_access" => Some((2, "")),
@@ -479,7 +490,7 @@ fn is_kept(name: &str) -> bool {
     attribute_prefix(name).is_some() && !name.starts_with("trusted.overlay.")
 }
 
-/// The directory of a path, and its last name.
+/// Splits a path into its directory and its last component.
 fn split(path: &[u8]) -> (&[u8], &[u8]) {
     path.iter().rposition(|byte| *byte == b'/').map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
 }

@@ -1,5 +1,7 @@
-//! Passes a request and its user, in a task-local variable, to the ledger commands that the request submits. This works
-//! the same for every protocol.
+//! Records which request and which user caused each change of the registry.
+//!
+//! A change is a numbered command to the ledger, the metadata database. A task-local variable carries the request and
+//! its user to the code that submits the command, so this works the same for every protocol.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,16 +12,18 @@ use dockless_oci::Tag;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The maximum number of commands whose users are not saved yet, as on a full disk. The oldest are dropped.
+/// The maximum number of commands whose users are not saved in the ledger yet. They pile up when the disk is full, for
+/// example. The oldest are dropped.
 const UNSAVED_MAX: usize = 20_000;
 
 /// The number of commands whose requests are remembered. A request is needed only until its webhooks are sent.
 const REQUESTS_MAX: usize = 2_000;
 
-/// The deleted tags that are remembered for one request.
+/// The maximum number of deleted tags that are remembered for one request.
 const DELETED_MAX: usize = 1_000;
 
-/// A deletion that takes longer counts as several, because its time is also the start of the grace period.
+/// The maximum time that one bulk deletion covers. A longer deletion counts as several, because the recorded time also
+/// starts the grace period before garbage collection.
 const DELETION_MS_MAX: u64 = 60_000;
 
 tokio::task_local! {
@@ -45,7 +49,7 @@ pub struct Requester {
 #[derive(Clone, Default)]
 pub struct Actor {
     acting: Option<Arc<Acting>>,
-    /// If the task is part of a larger deletion, when that began, in milliseconds since 1970.
+    /// The start of the bulk deletion that this task is part of, if any, in milliseconds since 1970.
     deletion_ms: Option<u64>,
 }
 
@@ -56,7 +60,7 @@ struct Acting {
     deleted: Mutex<DeletedTags>,
 }
 
-/// The tags that a request has deleted without naming them.
+/// The tags that a request has deleted as a side effect, without naming them.
 #[derive(Clone, Debug, Default)]
 pub struct DeletedTags {
     /// The first tags, up to `DELETED_MAX`.
@@ -77,15 +81,17 @@ impl Actor {
         }
     }
 
-    /// The actor of the running task, for deletions that the bin lists and restores together. All of them get the time
-    /// `now_ms`, unless the task is already part of such a deletion.
+    /// Returns the actor of the running task, marked as part of a bulk deletion that begins at `now_ms`.
+    ///
+    /// All its deletions get the same time, so that the recycle bin lists and restores them together. If the task is
+    /// already part of a bulk deletion, the earlier start is kept.
     #[must_use]
     pub fn deleting_at(now_ms: u64) -> Self {
         let current = Self::current();
         Self { deletion_ms: current.deletion_ms.or(Some(now_ms)), ..current }
     }
 
-    /// The time for a deletion by the running task, if the task is part of a larger deletion.
+    /// The time to record for a deletion by the running task; `None` if the task is not part of a bulk deletion.
     pub fn deletion_ms(now_ms: u64) -> Option<u64> {
         let began_ms = Self::current().deletion_ms?;
         // The start of the deletion, moved forward in steps of `DELETION_MS_MAX`.
@@ -128,10 +134,10 @@ impl Actor {
     }
 }
 
-/// The users of commands, by their numbers.
+/// Maps the number of a command to the user who submitted it.
 pub type Users = BTreeMap<u64, Arc<str>>;
 
-/// The users that are not in the ledger yet, and the latest requests, which are never stored.
+/// Holds the users that are not saved in the ledger yet. Also holds the latest requests, which are kept only in memory.
 #[derive(Default)]
 pub struct Unsaved {
     users: Mutex<Users>,
@@ -144,13 +150,13 @@ impl Unsaved {
     /// Remembers the request and the user of the running task, if the command has changed a tag or manifest.
     pub(crate) fn note(&self, applied: &Applied) {
         let Some(acting) = Actor::current().acting else { return };
-        let is_of_blob = |event: &Event| {
+        let is_blob_event = |event: &Event| {
             matches!(
                 event,
                 Event::BlobLinked { .. } | Event::BlobUnlinked { .. } | Event::BlobOrphaned { .. }
             )
         };
-        if applied.outcome.iter().flatten().all(is_of_blob) {
+        if applied.outcome.iter().flatten().all(is_blob_event) {
             return;
         }
         if let Some(user) = acting.user.as_ref().and_then(OnceLock::get) {
@@ -161,7 +167,7 @@ impl Unsaved {
             }
             self.added.notify_one();
         }
-        // Insert the request last, so that whoever finds it finds its user too.
+        // Insert the request last, so that a reader who finds the request also finds its user.
         let mut requests = self.requests.lock();
         requests.insert(applied.index, acting.request.clone());
         if requests.len() > REQUESTS_MAX {

@@ -1,5 +1,5 @@
-//! Records when the latest backups ended, to detect that regular backups have stopped. All members share this row of
-//! the ledger, because a backup at any member counts.
+//! Records when the latest backups ended, to detect that regular backups have stopped. The times are one row of the
+//! ledger (the metadata database). All nodes of a group share this row, because a backup on any of them counts.
 
 use dockless_meta::{AccountChange, RowKind, View};
 use serde::{Deserialize, Serialize};
@@ -8,13 +8,14 @@ use crate::error::Error;
 
 const ROW: &str = RowKind::Backups.prefix();
 
-/// Backups that follow each other more closely count as one for the schedule, so test runs do not look regular.
+/// Backups that are closer together than this count as one for the schedule, so test runs do not look regular.
 const APART_MS: u64 = 12 * 3600 * 1000;
 
-/// The backups that are remembered: more than a week, so that a pause at weekends is known.
+/// The maximum number of remembered backups. They cover more than a week, so that a pause at weekends is part of the
+/// schedule.
 const TIMES_MAX: usize = 16;
 
-/// The number of backups from which they count as regular.
+/// Backups count as regular once the schedule has this many.
 const REGULAR_FROM: usize = 3;
 
 /// The ends of complete backups, in milliseconds since 1970.
@@ -32,7 +33,8 @@ impl BackupTimes {
         Ok(view.row(ROW)?.and_then(|row| serde_json::from_str(&row).ok()).unwrap_or_default())
     }
 
-    /// When regular backups count as stopped: after twice the longest pause between them.
+    /// The time at which the next backup is overdue: the end of the last backup plus twice the longest pause between
+    /// backups. `None` if the backups are not regular.
     #[must_use]
     pub fn overdue_from_ms(&self) -> Option<u64> {
         if self.schedule_ms.len() < REGULAR_FROM {
@@ -43,7 +45,7 @@ impl BackupTimes {
     }
 
     fn add(&mut self, ended_ms: u64) {
-        // Start a new schedule after an outage, whose pause is not a regular one.
+        // Start a new schedule if this backup was overdue, so that the outage does not count as a regular pause.
         if self.overdue_from_ms().is_some_and(|overdue_ms| overdue_ms < ended_ms) {
             self.schedule_ms.clear();
         }
@@ -56,7 +58,8 @@ impl BackupTimes {
         }
     }
 
-    /// The change that records the end of a backup. Without `ended_ms`, it records that no further backup is expected.
+    /// Builds the update of the row that records the end of a backup. Without `ended_ms`, it records that no further
+    /// backup is expected.
     pub fn change(view: &View, ended_ms: Option<u64>) -> Result<AccountChange, Error> {
         let mut times = Self::read(view)?;
         match ended_ms {

@@ -1,14 +1,14 @@
 //! A cache in memory for small verified content, by digest.
 //!
-//! It does not check access: the caller has to look up in the ledger whether the digest may be served. The content of a
-//! digest never changes, so entries never become outdated.
+//! The cache does not check access: the caller must look up in the metadata database whether the digest may be served.
+//! The content of a digest never changes, so entries never become outdated.
 
 use bytes::Bytes;
 use dockless_oci::Digest;
 use dockless_runtime::Lru;
 
-/// The maximum size of an item. Larger blobs can be read from the page cache as quickly (measured), and most manifests
-/// are far smaller.
+/// The maximum size of an item. Measurements show that larger blobs are read just as quickly from the kernel's page
+/// cache, and most manifests are far smaller.
 pub const ITEM_BYTES_MAX: usize = 64 << 10;
 
 /// The memory that an item needs in addition to its bytes: the digest and the entry in the map.
@@ -17,7 +17,7 @@ const ITEM_OVERHEAD: usize = 256;
 /// The capacity of `LargeManifests`: four manifests of the largest size.
 const LARGE_BYTES_MAX: u64 = 16 << 20;
 
-/// The number of parts with their own lock, so that threads rarely wait for each other.
+/// The number of shards. Each has its own lock, so that threads rarely wait for each other.
 const SHARDS: usize = 16;
 
 /// An LRU cache, limited by bytes.
@@ -43,7 +43,7 @@ impl Cache {
     pub(crate) fn insert(&self, digest: &Digest, bytes: &Bytes) {
         let cost = (bytes.len() + ITEM_OVERHEAD) as u64;
         if bytes.len() <= ITEM_BYTES_MAX && cost <= self.shard_bytes_max {
-            // Copied, because a slice would keep the whole buffer that it belongs to.
+            // Copy the bytes, because a slice would keep its whole underlying buffer alive.
             self.shard(digest).get_or_insert_with(digest, cost, || Bytes::copy_from_slice(bytes));
         }
     }

@@ -21,14 +21,16 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Protects a blob or manifest that a client asked for before a push, because the client will not upload it.
+    /// Protects a blob or manifest from removal after a pushing client was told that it exists. The client relies on
+    /// that answer, and will not upload the content.
     ///
     /// [`Error::BlobUnknown`] if it is being removed.
     pub fn want(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
         self.gc.want(repository, digest)
     }
 
-    /// Like [`Collector::want`], also for the other nodes of a cluster, whose garbage collection does not know of the push.
+    /// Like [`Collector::want`], but also protects the content from the other nodes of a cluster, which do not know of
+    /// the push.
     pub fn want_everywhere<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -37,7 +39,8 @@ impl Collector {
         Box::pin(async move { self.gc.want_everywhere(repository, digest).await })
     }
 
-    /// Returns the part of `content` that a push at this node relies on. A member asks before it removes that content.
+    /// Returns the part of `content` that a push at this node relies on. Another node of the cluster asks this before
+    /// it removes that content.
     pub fn wanted_here(
         &self,
         content: Vec<(RepositoryName, Digest)>,
@@ -69,7 +72,8 @@ impl Collector {
         Box::pin(async move { self.gc.collect(&self.fetcher, wait, limit, cursor).await })
     }
 
-    /// When and why manifests of a repository will be removed or kept, for up to `limit` of them after `after`.
+    /// Predicts when and why the manifests of a repository will be removed or kept. Covers up to `limit` manifests,
+    /// starting after the digest `after`.
     pub fn plan<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -84,23 +88,27 @@ impl Collector {
         Box::pin(async move { self.gc.space(self.fetcher.clone()).await })
     }
 
-    /// Like `space`, but up to a minute old. Waits for a new calculation no longer than `wait`, and then returns an
-    /// older result or `None`: after a large import the calculation can take seconds.
+    /// Like `space`, but the result may be up to a minute old.
+    ///
+    /// A new calculation can take seconds after a large import. If it takes longer than `wait`, this returns an older
+    /// result, or `None` if there is none.
     pub fn recent_space(&self, wait: Duration) -> BoxFuture<'_, Result<Option<Space>, Error>> {
         Box::pin(async move { self.gc.recent_space(self.fetcher.clone(), wait).await })
     }
 
-    /// Evicts images of mirrored registries until they have at most `bytes_max` bytes; returns the freed bytes.
+    /// Evicts images of mirrored registries until they take at most `bytes_max` bytes; returns the freed bytes.
     pub fn evict_copies(&self, bytes_max: u64) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move { self.evictor.limit_mirrors(bytes_max).await })
     }
 
-    /// Evicts the images of mirrored registries that were not used for some time; returns the freed bytes.
+    /// Evicts the images of mirrored registries that have not been used for the duration `unused_for`; returns the
+    /// freed bytes.
     pub fn expire_copies(&self, unused_for: Duration) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move { self.evictor.expire_mirrors(unused_for).await })
     }
 
-    /// Why the latest collection could not delete files. It may name paths and the bucket, so it is only for operators.
+    /// Why the latest collection could not delete files. The text may name paths and the storage bucket, so it is only
+    /// for operators.
     pub fn deletion_problem(&self) -> Option<String> {
         self.gc.deletion_problem.lock().clone()
     }

@@ -1,4 +1,4 @@
-//! What can be pulled: manifests, and blobs that are ready to be sent.
+//! The content that clients can pull: manifests, and blobs that are ready to be sent.
 
 use bytes::Bytes;
 use dockless_oci::Descriptor;
@@ -76,7 +76,8 @@ impl BlobContent {
 pub enum BlobBody {
     /// In memory and verified.
     Cached(Bytes),
-    /// In the store or at a source; verified while it is read.
+    /// In the blob store, or at an external source such as a container engine. The bytes are verified while they are
+    /// read.
     File(Blob),
 }
 
@@ -85,8 +86,8 @@ pub enum BlobBody {
 pub enum Origin {
     /// The memory of this node.
     Memory,
-    /// Its disk.
+    /// The disk of this node.
     Store,
-    /// A source, by its position in the list.
+    /// An external source, identified by its position in this node's list of sources.
     Source(usize),
 }

@@ -1,4 +1,7 @@
 //! Errors of the registry, grouped by what a client can do about them.
+//!
+//! This module also converts the errors of other components. The ledger is the metadata database, the store holds the
+//! blobs, and `SpanError` comes from reading parts of a layer on demand.
 
 use std::sync::Arc;
 
@@ -61,7 +64,7 @@ pub enum Error {
     /// The request has too many tags.
     #[error("more than {limit} tags in one request")]
     TooManyTags {
-        /// The maximum.
+        /// The maximum number of tags in one request.
         limit: usize,
     },
     /// A manifest references the blob.
@@ -70,7 +73,7 @@ pub enum Error {
         /// The manifest.
         by: Digest,
     },
-    /// Only a source has the content that should be deleted.
+    /// The content to delete is not in the registry. Only an external source, such as a container engine, has it.
     #[error(
         "the image is stored in {by}, not in the registry: remove it there (from a container engine with `docker rmi`, \
          `podman rmi` or `ctr image rm`)"
@@ -94,7 +97,7 @@ pub enum Error {
     /// The registry is read-only (`read_only`).
     #[error("the registry is read-only at present")]
     ReadOnly,
-    /// Temporarily impossible: it may work later, after a restart or after a repair.
+    /// The request cannot be served now. It may work later, or after a restart or a repair.
     #[error("{0}")]
     Unavailable(String),
     /// An internal error, which a client cannot solve.

@@ -1,4 +1,7 @@
 //! The trait [`Fetch`]: what garbage collection and scrubbing need to know about content elsewhere.
+//!
+//! Such content is at the sources of this node: container engines, upstream registries, and the other members of its
+//! swarm (a group of nodes that share images). Scrubbing is the check of stored blobs for damage.
 
 use std::sync::Arc;
 
@@ -9,10 +12,10 @@ use crate::error::Error;
 use crate::names::NameSync;
 use crate::storage::LocalStorage;
 
-/// The sources of a node, asked on behalf of its owner.
+/// Access to the sources of a node. All requests are made with the permissions of the node's owner.
 #[async_trait]
 pub trait Fetch: Send + Sync {
-    /// The other members of the swarm, with which changes of tags and manifests are exchanged.
+    /// The handle through which this node exchanges changes of tags and manifests with the other members of the swarm.
     fn names(&self) -> &NameSync;
 
     /// Whether the repository mirrors an upstream registry.
@@ -36,8 +39,10 @@ pub trait Fetch: Send + Sync {
 }
 
 impl LocalStorage {
-    /// Stores the manifests of an image that only other members have, before a decision that depends on them. `false`
-    /// if the image itself does not exist; missing platforms are no error.
+    /// Fetches and stores those manifests of an image that only other members have. Call this before a decision that
+    /// depends on the manifests.
+    ///
+    /// Returns `false` if the image itself does not exist. A missing platform is not an error.
     pub async fn fetch_manifests_of(
         &self,
         fetcher: &Arc<dyn Fetch>,

@@ -4,6 +4,11 @@
 //! ([`OrphanBlob`]). A run goes through both lists, and the ledger checks each entry again when it is removed. If a
 //! client was told that content exists ([`want`](crate::collector::Collector::want)), the content is kept until the
 //! client's push has had time to finish.
+//!
+//! The bin holds deleted images until their grace period ends, so that they can be restored. A signature tag is a tag
+//! that attaches a signature to an image by naming the image's digest. The push pause is the longest time that a push
+//! may be silent and still count as running. Members are the nodes of a cluster, which share one ledger through a
+//! replicated log, or of a swarm, in which each node has its own ledger.
 
 pub mod bin;
 pub mod cached_image;
@@ -52,20 +57,21 @@ pub const COLLECTION_JOB: &str = "garbage collection";
 /// The name of the jobs that calculate what the disk holds, and what will be removed.
 pub const USAGE_JOB: &str = "disk usage";
 
-/// The limits of the time between two runs, which is `gc.grace` / 24.
+/// The time between two runs is `gc.grace` / 24, but at most this long.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// The minimum time between two runs.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// A larger jump forward means that the clock was set; smaller steps are normal corrections.
+/// If the wall clock jumps forward by more than this, the clock was set. Smaller steps are normal corrections.
 const CLOCK_STEP_MAX_MS: u64 = 60_000;
 
 /// A push counts as unfinished for this long after its last request. Docker retries for about a minute.
 const PUSH_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// Entries that are read and removed at once, and share a sync of the journal.
+/// The number of entries that are read and removed together. Their removals share one disk sync of the ledger.
 const PAGE: usize = 256;
 
-/// Files whose sizes are read at the same time. In a bucket, each takes a round trip.
+/// The number of files whose sizes are read concurrently. In object storage, each read takes a round trip.
 const SIZES_AT_ONCE: usize = 32;
 
 /// The maximum number of deleted images whose signature tags wait for the grace period, about 2 MB. The signature tags
@@ -108,19 +114,22 @@ const FAILED: ProblemKind = ProblemKind::warning(
     "remove the cause; the next run tries again",
 );
 
-/// Where a run has stopped, and the next one goes on. Every step checks its entries, so any cursor is safe.
+/// The step at which a run stopped, and where the next run continues. Each variant holds the last item that was
+/// processed, or `None` at the start of the step.
+///
+/// Every step checks its entries, so any cursor is safe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cursor {
-    /// Retention rules, after a repository.
+    /// Applying the retention rules, repository by repository.
     Tags(Option<RepositoryName>),
-    /// The bin, after the entry with this key.
+    /// Expiring the entries of the bin, in the order of their keys.
     Bin(Option<String>),
-    /// Unused manifests, after an entry. The flag says that this round has removed some, so another round must follow.
+    /// Removing unused manifests. The flag says that this round has removed a manifest, so another round must follow.
     Manifests(Option<(RepositoryName, Digest)>, bool),
-    /// Unused blobs, after an entry.
+    /// Removing unused blobs.
     Blobs(Option<(RepositoryName, Digest)>),
-    /// The files of orphans, after a blob.
+    /// Deleting the files of blobs that no repository has.
     Files(Option<Digest>),
 }
 
@@ -130,7 +139,7 @@ impl Default for Cursor {
     }
 }
 
-/// Runs regularly until the shutdown or until the registry is dropped.
+/// Collects garbage regularly, until the shutdown or until the registry is dropped.
 pub(crate) async fn run(
     gc: Weak<GarbageCollector>,
     fetcher: Weak<dyn Fetch>,
@@ -138,7 +147,7 @@ pub(crate) async fn run(
     stopping: Shutdown,
 ) {
     let Some(grace) = gc.upgrade().map(|gc| gc.local.settings.gc_grace) else { return };
-    // Delay the first run: pushes may continue after a restart, but it is no longer known what they rely on.
+    // Delay the first run: pushes may continue after a restart, but this node has forgotten which content they rely on.
     let start_delay = grace.clamp(INTERVAL_MIN, INTERVAL_MAX);
     let mut interval = start_delay;
     let mut offset_ms = clock_offset_ms(&runtime);
@@ -189,7 +198,8 @@ pub struct GarbageCollector {
     pub uses: Arc<UseTracker>,
     /// What unfinished pushes rely on.
     pub wanted: Wanted,
-    /// Images with signature tags that users deleted by digest, and when. After a restart these tags stay.
+    /// The signed images that users deleted by digest, with the time of each deletion. This list is lost at a restart,
+    /// and their signature tags are then not removed.
     deleted: Mutex<Vec<(RepositoryName, Digest, u64)>>,
     /// Held by a run.
     running: tokio::sync::Mutex<()>,
@@ -231,8 +241,8 @@ impl GarbageCollector {
         Ok(())
     }
 
-    /// Creates a `Pruner`. The fetcher is passed in, because its sources own handles of the registry, which own this
-    /// collector.
+    /// Creates a `Pruner`, which applies the retention rules. The fetcher is a parameter, not a field, to avoid a
+    /// reference cycle: its sources own the registry, which owns this collector.
     pub fn pruner(&self, fetcher: &Arc<dyn Fetch>, job: Job) -> Pruner {
         Pruner { local: self.local.clone(), uses: self.uses.clone(), fetcher: fetcher.clone(), job }
     }
@@ -265,7 +275,8 @@ impl GarbageCollector {
         self.postpone_removal(repository, digest).await
     }
 
-    /// Whether a push that may still be running was told that this content exists, and so does not upload it.
+    /// Whether a push was recently told that this content exists. That push may still be running, and will not upload
+    /// the content.
     pub fn is_promised(&self, repository: &RepositoryName, digest: &Digest) -> bool {
         let now_ms = self.local.runtime.clock.unix_ms();
         let pause_ms = millis(push_pause(&self.local.settings));
@@ -273,12 +284,13 @@ impl GarbageCollector {
     }
 
     /// Whether one of `digests` was deleted from a repository so recently that a running push may have uploaded it
-    /// before.
+    /// before the deletion.
     pub fn was_just_deleted(&self, repository: &RepositoryName, digests: &[Digest]) -> Result<bool, Error> {
         let since_ms =
             self.local.runtime.clock.unix_ms().saturating_sub(millis(push_pause(&self.local.settings)));
         let view = self.local.view()?;
-        // The upload may have gone to another member of a swarm.
+        // Check the deletions of the whole swarm first, because the upload may have gone to another member. A change
+        // without a target is a deletion.
         for digest in digests {
             let change = view.change(repository, &Reference::Digest(digest.clone()))?;
             if change.is_some_and(|change| change.target.is_none() && change.stamp.time_ms >= since_ms) {
@@ -288,8 +300,9 @@ impl GarbageCollector {
         Ok(view.has_removed_since(repository, digests, since_ms)?)
     }
 
-    /// The part of `content` that `gc --now` would keep here for a push. If a push later asks for any of the rest, it
-    /// postpones the removal through the cluster's log.
+    /// Returns the items of `content` that a push at this node relies on, so that even `gc --now` would keep them.
+    ///
+    /// If a push later asks for one of the other items, this node postpones its removal through the cluster's log.
     pub(crate) async fn wanted_here(
         &self,
         mut content: Vec<(RepositoryName, Digest)>,
@@ -346,7 +359,8 @@ impl GarbageCollector {
         self.local.detached("collect", work).await
     }
 
-    /// One run, which advances `cursor` until the time `until` on the monotonic clock, and at least by a page.
+    /// Performs one run, and advances `cursor`. The run stops at the time `until` on the monotonic clock, if one is
+    /// given, but it always processes at least one page.
     async fn run_once(
         &self,
         fetcher: &Arc<dyn Fetch>,
@@ -354,10 +368,11 @@ impl GarbageCollector {
         until: Option<Duration>,
         cursor: &mut Cursor,
     ) -> Result<Collected, Error> {
-        // A member that does not follow its cluster cannot know which of its files are in use.
+        // Require a writable ledger, because a member that is cut off from its cluster cannot know which of its files
+        // are in use.
         self.local.writable()?;
         match self.uses.note_pulls().await {
-            // Continue on a full disk: the use log has the pulls too, and this run may be what makes room.
+            // Continue on a full disk: the pulls are also recorded in a separate log, and this run may free space.
             Ok(()) | Err(Error::DiskFull) => {}
             Err(error) => return Err(error),
         }
@@ -474,15 +489,16 @@ impl GarbageCollector {
         Ok(new.or(known.map(|(_, space)| space)))
     }
 
-    /// Deletes those files of a locked group that are orphans and due.
+    /// Deletes the files of those `digests` that no repository has and that are due. Blobs share file locks in groups,
+    /// and the caller passes the lock for the group of these digests.
     async fn delete_files(
         &self,
         _group_lock: RwLockWriteGuard<'_, ()>,
         digests: &[Digest],
         is_due: impl Fn(&OrphanBlob) -> bool,
     ) -> Result<DeletedFiles, Error> {
-        // Without a quorum, the command that links an upload may already be in the cluster's log, and take effect
-        // later.
+        // Keep the files of announced uploads while the cluster has no quorum. The command that adds such a blob to its
+        // repository may already be in the cluster's log, and take effect later.
         let may_be_linked = matches!(self.local.writable(), Err(Error::Unavailable(_)));
         let view = self.local.view()?;
         let mut deletable = Vec::new();
@@ -515,6 +531,8 @@ impl GarbageCollector {
         let view = self.local.view()?;
         let before_ms =
             self.local.runtime.clock.unix_ms().saturating_sub(millis(push_pause(&self.local.settings)) / 2);
+        // The content is at risk if another member may be removing it already, or if its entry is older than half the
+        // push pause.
         let is_released = self.wanted.is_released(repository, digest);
         let is_at_risk =
             |unused: Option<Unused>| unused.is_some_and(|unused| is_released || unused.since_ms <= before_ms);
@@ -537,7 +555,8 @@ impl GarbageCollector {
         Ok(())
     }
 
-    /// Extends the protection of everything that a push has uploaded so far, after a long upload.
+    /// Called when an upload ends. If the upload took long, extends the protection of everything that its push has
+    /// uploaded so far.
     pub(crate) fn upload_finished(&self, repository: &RepositoryName, began_ms: u64) -> Result<(), Error> {
         let now_ms = self.local.runtime.clock.unix_ms();
         let pause = millis(push_pause(&self.local.settings));
@@ -565,13 +584,14 @@ struct DeletedFiles {
 
 /// The unfinished uploads of this node.
 struct OpenUploads {
+    /// The start times of the uploads in each repository.
     began_ms: HashMap<RepositoryName, Vec<u64>>,
     pause_ms: u64,
 }
 
 impl OpenUploads {
-    /// Whether an upload may belong to a push that made a request at `last_request_ms`, because it began within the
-    /// pause.
+    /// Whether an open upload may belong to the push whose last request was at `last_request_ms` (0 if there was none).
+    /// That is so if the upload began before the push pause after that request ended.
     fn continues(&self, repository: &RepositoryName, last_request_ms: u64) -> bool {
         let Some(began) = self.began_ms.get(repository) else { return false };
         last_request_ms > 0 && began.iter().any(|began_ms| *began_ms <= last_request_ms + self.pause_ms)
@@ -589,6 +609,7 @@ struct Run<'a> {
     uploads: OpenUploads,
     /// The members of the cluster that have not said what their pushes rely on.
     absent: HashSet<u64>,
+    /// What other members have answered in this run about their uses of images.
     inquiry: Inquiry,
     /// Removed manifests that have signature tags.
     signed: BTreeMap<RepositoryName, HashSet<Digest>>,
@@ -621,8 +642,10 @@ impl<'a> Run<'a> {
             || self.local.stopping().is_requested()
     }
 
-    /// Removes unused manifests with their signature tags, in rounds: removing an image releases its platforms and
-    /// signatures. Returns whether a whole round has found nothing more.
+    /// Removes unused manifests with their signature tags. Works in rounds, because removing an image leaves its
+    /// platforms and signatures unused.
+    ///
+    /// Returns whether a whole round has found nothing more to remove.
     async fn remove_manifests(
         &mut self,
         pruner: &Pruner,
@@ -705,7 +728,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Whether an entry is due, also according to the uses on other members.
+    /// Whether an entry is due for removal. For a manifest, pulls on this node and on other members count too.
     async fn has_expired(&mut self, unused: &Unused) -> Result<bool, Error> {
         let local = self.local;
         let uses = &self.gc.uses;
@@ -718,11 +741,13 @@ impl<'a> Run<'a> {
         if !self.is_due(unused, last_use()?) {
             return Ok(false);
         }
-        // Deleted images and replaced objects do not wait for absent members, or nobody could free a full disk.
+        // Do not wait for the answers of absent members if the image was deleted, or if it is a replaced object of the
+        // object storage service. Otherwise nobody could free a full disk.
         let was_deleted = unused.cause == UnusedCause::Released || is_bucket(repository);
         if was_deleted || local.view()?.keeper(repository, digest)?.is_some() {
             return Ok(true);
         }
+        // Otherwise the manifest must have become due within the time for which the pulls on all members are known.
         let known_until_ms = self.inquiry.known_until_ms(uses, repository).await;
         let used_ms = last_use()?;
         Ok(self.is_due(unused, used_ms)
@@ -737,7 +762,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Whether the grace period is over and no push can rely on the content.
+    /// Whether the grace period is over and no push can rely on the content. `pulled_ms` is the time of the last pull,
+    /// or 0 to ignore pulls.
     fn is_due(&self, unused: &Unused, pulled_ms: u64) -> bool {
         let settings = &*self.local.settings();
         let pause_ms = millis(push_pause(settings));
@@ -758,8 +784,10 @@ impl<'a> Run<'a> {
         has_waited_enough && !self.uploads.continues(&unused.repository, last_request_ms)
     }
 
-    /// Drops from `due` what pushes at other members rely on. A run with a grace period need not ask: those pushes
-    /// postpone the removal through the cluster's log.
+    /// Drops from `due` the content that pushes at other members rely on.
+    ///
+    /// A run that waits for the grace period does not need to ask the members, because their pushes postpone the
+    /// removal through the cluster's log.
     async fn spare_wanted_elsewhere(&mut self, due: &mut Vec<Unused>) {
         let Some(membership) = self.local.membership() else { return };
         if self.wait != Wait::None {
@@ -783,8 +811,10 @@ impl<'a> Run<'a> {
         self.remove_unless_wanted(due, until_ms, paused_ms).await
     }
 
-    /// Like `remove_all`, but keeps only what a push has asked this node for after `until_ms`. See
-    /// [`Wanted::begin_removal`].
+    /// Like `remove_all`, but does not ask other members. Keeps the content that a push has asked this node for after
+    /// `until_ms`.
+    ///
+    /// A push whose last request was no later than `paused_ms` counts as finished. See [`Wanted::begin_removal`].
     async fn remove_unless_wanted(
         &mut self,
         due: Vec<Unused>,
@@ -803,7 +833,8 @@ impl<'a> Run<'a> {
         drop(view);
         let mut removable = Vec::new();
         for (unused, is_used) in due.into_iter().zip(used) {
-            // Content that is in use again is only taken off the list, so it is not hidden from pushes meanwhile.
+            // For content that is in use again, the ledger only drops the list entry. Skip `begin_removal` for such
+            // content, because that would hide it from pushes.
             if is_used || wanted.begin_removal(&unused.repository, &unused.digest, until_ms, paused_ms) {
                 removable.push(unused);
             }
@@ -853,7 +884,8 @@ pub fn due_ms(
     let holds_signatures = settings.signature_repositories.contains(&unused.repository);
     let wait = match (unused.kind, unused.cause) {
         (ReferenceKind::Blob, _) | (_, UnusedCause::Released) => settings.gc_grace,
-        // No subject in this repository keeps a signature, and its image may be on other members.
+        // Never remove a pushed manifest from a repository that is dedicated to signatures. The signed image is in
+        // another repository, and possibly on other members, so nothing here marks the signature as used.
         (_, UnusedCause::Pushed) if holds_signatures && !fetcher.is_mirrored(&unused.repository) => {
             return None;
         }

@@ -1,5 +1,7 @@
-//! Lists the referrers of another registry on this machine (the registry "beside" this node), or of a registry whose
-//! content is being moved in. These referrers are not stored.
+//! Lists the referrers that certain other registries have for a manifest. These referrers are not stored here.
+//!
+//! Two kinds of registries are asked: another registry on this machine (the registry "beside" this node), and a
+//! registry that is being migrated to this node ("moved in").
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +20,16 @@ use crate::sources::tracked::TrackedSource;
 /// The time limit for a list, which a pull may wait for.
 const LIST_MAX: Duration = Duration::from_secs(5);
 
-/// The maximum number of remembered lists, and of their descriptors in total. Images have a few referrers.
+/// The maximum number of remembered lists.
 pub(crate) const LISTS_MAX: usize = 1_000;
+/// The maximum number of descriptors in all lists together. An image has only a few referrers.
 pub(crate) const DESCRIPTORS_MAX: u64 = 20_000;
 
 impl SourceLists {
-    /// Asks the registry beside this node for the referrers of a digest, so that [`SourceLists::referrers`] includes them.
+    /// Asks both kinds of registries for the referrers of a digest, so that [`SourceLists::referrers`] includes them.
     ///
-    /// [`Error::Unavailable`] if it does not respond, unless the subject was pushed to this node or its swarm.
+    /// [`Error::Unavailable`] if a registry does not respond, unless the subject was pushed to this node or to its
+    /// swarm (the group of nodes that it shares images with).
     pub async fn list_referrers_beside(
         &self,
         repository: &RepositoryName,
@@ -56,7 +60,8 @@ impl SourceLists {
         Ok(())
     }
 
-    /// The list of one source; `None` if it does not respond and is not needed.
+    /// Asks one registry for its list. Returns `None` if the registry does not respond but the subject was pushed here,
+    /// so that the list is not needed.
     async fn list_referrers_at(
         &self,
         tracked: &Arc<TrackedSource>,
@@ -86,7 +91,8 @@ impl SourceLists {
             }
         };
         let view = self.local.view()?;
-        // In a swarm, a stored manifest may be a replica of one that another member pulled from that registry.
+        // Outside a swarm, a stored manifest counts as pushed. In a swarm it needs a recorded change or a tag, because
+        // another member may only have pulled the manifest from the other registry and replicated it here.
         let is_pushed = match view.member()? {
             None => view.manifest_head(repository, subject)?.is_some(),
             Some(_) => {
@@ -97,8 +103,8 @@ impl SourceLists {
         if is_pushed { Ok(None) } else { Err(unanswered(&[problem])) }
     }
 
-    /// Up to `limit` referrers after a digest: those that this node stores, and those that the registry beside this
-    /// node has listed.
+    /// Up to `limit` referrers after a digest: those that this node stores, and those that the other registries have
+    /// listed.
     pub fn referrers(
         &self,
         view: &View,

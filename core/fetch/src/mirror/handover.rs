@@ -1,7 +1,9 @@
-//! Switches a tag that has moved upstream from its last complete image to the new image, its successor.
+//! Handles a tag that has moved upstream. A handover switches the tag from its last complete image to the new image,
+//! which is called the successor.
 //!
 //! The stored tag stays on the complete image, so that restarts, backups and garbage collection keep it. The successor
-//! is downloaded for the same platforms, and is served meanwhile as long as the upstream registry delivers.
+//! is downloaded for the platforms that were complete before. During the download, clients already get the successor,
+//! as long as the upstream registry keeps working.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,11 +20,12 @@ use crate::successors::Handover;
 /// The back-off after a failed download.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// The maximum size of a configuration that is read for its platform. Most have some kilobytes.
+/// The maximum size of a configuration that is read for its platform. Most are a few kilobytes.
 const CONFIG_BYTES_MAX: usize = 1 << 20;
 
 impl Mirror {
-    /// Finds what the successor lacks for the platforms whose previous image is complete; `None` if nothing.
+    /// Plans which images of the successor to download. Only platforms whose previous image is complete count. Returns
+    /// `None` if there is nothing to download.
     pub(super) async fn plan_handover(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -53,7 +56,8 @@ impl Mirror {
         let mut images = Vec::new();
         for image in wanted_images {
             if !self.has_references(repository, &image).await? {
-                // Fetch the manifest before a client gets the index: a pull limit may allow the index but not this.
+                // Fetch the manifest before a client gets the index: a pull limit may allow the index but not this
+                // manifest.
                 self.fetcher
                     .find_manifest(&RequestContext::by_owner(repository), &Reference::Digest(image.clone()))
                     .await?;
@@ -75,7 +79,8 @@ impl Mirror {
         }))
     }
 
-    /// Downloads a successor in the background, unless that is under way. Returns whether it is served meanwhile.
+    /// Downloads a successor in the background, unless the download is already running or has just failed. Returns
+    /// whether clients get the successor in the meantime.
     pub(super) fn begin_handover(self: &Arc<Self>, mut handover: Handover) -> bool {
         let successors = &self.fetcher.successors;
         let earlier = successors.find(&handover.repository, &handover.tag);
@@ -101,6 +106,7 @@ impl Mirror {
         is_offered
     }
 
+    /// Downloads the missing images, and then moves the stored tag. Stops early if the handover was ended or replaced.
     async fn hand_over(self: &Arc<Self>, handover: &Arc<Handover>) -> Result<(), Error> {
         let Handover { repository, tag, previous, successor, images, .. } = &**handover;
         let successors = &self.fetcher.successors;
@@ -130,7 +136,7 @@ impl Mirror {
         self.set_mirrored(repository, tag, successor.clone()).await
     }
 
-    /// The entries of a cached manifest.
+    /// Parses a stored manifest as an index. The result is empty if the manifest is missing or is not an index.
     fn index(&self, repository: &RepositoryName, digest: &Digest) -> Result<Index, Error> {
         let record = self.fetcher.local.view()?.manifest_record(repository, digest)?;
         Ok(record.and_then(|record| serde_json::from_slice(&record.bytes).ok()).unwrap_or_default())
@@ -165,7 +171,7 @@ impl Mirror {
         let manifest: Value = serde_json::from_slice(&record.bytes).unwrap_or_default();
         let digest_of = |descriptor: &Value| Digest::parse(descriptor["digest"].as_str()?).ok();
         if let Some(entries) = manifest["manifests"].as_array() {
-            // BuildKit lists attestations with this platform.
+            // Skip attestations, which BuildKit lists with the OS `unknown`.
             let images = entries.iter().filter(|entry| entry["platform"]["os"] != "unknown");
             return Ok(images
                 .filter_map(|entry| Some((digest_of(entry)?, entry["platform"].clone())))

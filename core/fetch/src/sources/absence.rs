@@ -1,4 +1,5 @@
-//! A negative cache: what a source does not have.
+//! A negative cache. It remembers which content a source (a container engine, another node or a registry) does not
+//! have.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -8,8 +9,8 @@ use crate::lookup::LookupKey;
 /// The maximum number of entries for each source, about 300 bytes each. The oldest are evicted.
 const ABSENCES_MAX: usize = 10_000;
 
-/// What one source does not have, and until when that is valid. All entries are valid equally long, so they expire in
-/// the order of their insertion.
+/// The content that one source lacks, with the expiry time of each entry. All entries have the same lifetime, so they
+/// expire in the order of their insertion.
 #[derive(Debug, Default)]
 pub(super) struct Absences {
     until: HashMap<LookupKey, Duration>,
@@ -17,16 +18,17 @@ pub(super) struct Absences {
 }
 
 impl Absences {
-    /// Whether the source is known not to have this at `now`.
+    /// Whether the source is known to lack this content at `now`.
     pub(super) fn holds(&self, key: &LookupKey, now: Duration) -> bool {
         self.until.get(key).is_some_and(|until| now < *until)
     }
 
-    /// Adds an entry that is valid for `holds`, unless that is zero.
+    /// Adds an entry that expires after the duration `holds`. Does nothing if that duration is zero.
     pub(super) fn note(&mut self, key: LookupKey, now: Duration, holds: Duration) {
         if holds.is_zero() {
             return;
         }
+        // Drop the expired entries, and also the oldest entry if the cache is full.
         while let Some(oldest) = self.order.front() {
             let ended = self.until.get(oldest).is_none_or(|until| *until <= now);
             if !ended && self.order.len() < ABSENCES_MAX {

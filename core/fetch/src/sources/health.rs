@@ -1,4 +1,7 @@
-//! The health of a source: whether it is asked now, and how long to wait before another one is asked as well.
+//! Tracks the health of a source of content, such as a container engine, another node or a registry.
+//!
+//! The health decides whether the source is asked now, and how long it is asked alone. After that delay the next source
+//! is asked as well, which is called a hedged request.
 
 #[cfg(test)]
 mod tests;
@@ -9,36 +12,37 @@ use std::time::Duration;
 use crate::lookup::shortened;
 use crate::source::{SourceError, SourceKind};
 
-/// The number of response times that are kept. The 95th percentile of fewer would be their maximum.
+/// The number of response times that are kept. With too few samples, the 95th percentile would simply be the maximum.
 const SAMPLES_MAX: usize = 64;
 
-/// The minimum delay before a hedged request; a request costs about as much.
+/// The minimum delay before a hedged request. An additional request costs about this much time.
 const ALONE_MIN: Duration = Duration::from_millis(20);
 
 /// The maximum delay before a hedged request, even if the source is usually slower.
 pub(super) const ALONE_MAX: Duration = Duration::from_secs(2);
 
-/// The delay before a hedged request while there are no response times: the usual maximum of another machine.
+/// The delay before a hedged request while there are no response times yet. Another machine usually answers within this
+/// time.
 const ALONE_UNKNOWN: Duration = Duration::from_millis(250);
 
 /// After this many failures in a row a source is asked last; if it is unreachable, it is paused.
 const FAILURES_MAX: u32 = 3;
 
-/// An unreachable source is paused for this many times as long as its failed request took, so that requests spend at
-/// most a fifth of their time on it.
+/// The pause of an unreachable source is this factor times the duration of its failed request. So requests spend at
+/// most a fifth of their time on that source.
 const PAUSE_FACTOR: u32 = 4;
 
 /// The minimum pause. A refused connection costs almost nothing, so the source can be tried again soon.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 
-/// The maximum pause, and so the maximum time until a source that is back is used again.
+/// The maximum pause. A source that has recovered is used again after this time at the latest.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The maximum pause of a container engine. Users pull from it directly after they started it, and a request to a local
-/// socket is cheap.
+/// The maximum pause of a container engine. It is short because users pull from an engine right after starting it, and
+/// because a request to a local socket is cheap.
 const PAUSE_OF_ENGINE_MAX: Duration = Duration::from_secs(3);
 
-/// How long a source that was late is not relied on: the time of a lookup among members.
+/// How long a source counts as unreliable after it answered too late. A lookup among other nodes can take this long.
 const LATE_FOR: Duration = Duration::from_secs(10);
 
 /// The health of a source. Times are those of the runtime's monotonic clock.
@@ -75,7 +79,8 @@ impl Health {
     pub(super) fn of(kind: SourceKind) -> Self {
         let pause_max = match kind {
             SourceKind::Engine => Some(PAUSE_OF_ENGINE_MAX),
-            // The swarm is never paused: a failure concerns some members, and the others have other content.
+            // This source stands for many nodes (a swarm). It is never paused, because a failure concerns only some of
+            // the nodes, and the rest have different content.
             SourceKind::Member => None,
             SourceKind::Beside
             | SourceKind::Cluster
@@ -162,7 +167,7 @@ impl Health {
         self.late_until = now + LATE_FOR;
     }
 
-    /// Whether its last request has not failed, and none was late recently.
+    /// Whether the last request to the source did not fail, and no answer was late recently.
     pub(crate) fn is_reliable(&self, now: Duration) -> bool {
         self.failures == 0 && now >= self.late_until
     }

@@ -1,4 +1,7 @@
-//! Replaces the upstream registries of a running node.
+//! Replaces the remote registries among the sources of a running node. These are the upstream registries, which the
+//! node mirrors, and the "moved-in" registries, whose content is being migrated to the node.
+//!
+//! Other code refers to a source by its position in the list, so positions never change.
 
 use std::sync::Arc;
 
@@ -17,6 +20,8 @@ impl Sources {
     }
 
     /// Replaces the upstream and moved-in registries, and returns whether anything has changed.
+    ///
+    /// After a change, `announce` is called with the labels of all sources before the new list takes effect.
     pub(crate) fn replace(&self, upstreams: &[Arc<dyn Source>], announce: impl FnOnce(&[String])) -> bool {
         let track = |source: Arc<dyn Source>| TrackedSource::new(source, self.answers.clone());
         let mut sources = self.all().to_vec();
@@ -53,12 +58,12 @@ impl Sources {
 }
 
 impl TrackedSource {
-    /// Whether it is a registry that is being moved in.
+    /// Whether this source is a registry that is being moved in.
     pub(crate) fn is_moved_in(&self) -> bool {
         self.traits.kind == SourceKind::MovedIn && self.source.is_present()
     }
 
-    /// Whether it only keeps the position of an upstream registry that is no longer mirrored.
+    /// Whether this source is only the placeholder of a removed registry.
     pub(super) fn is_removed(&self) -> bool {
         self.traits.kind.is_replaceable() && self.source.upstream().is_none() && !self.source.is_present()
     }

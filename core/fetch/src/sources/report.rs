@@ -1,4 +1,5 @@
-//! The status of the sources.
+//! Reports the status of this node's sources: the container engines, other nodes and registries that it fetches content
+//! from.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ pub struct SourceReport {
 }
 
 impl Sources {
-    /// The status of these sources, in the configured order.
+    /// The status of the sources whose kind `is_asked` accepts, in the configured order. `limit` is the timeout for
+    /// each source.
     pub async fn report(
         &self,
         limit: Duration,

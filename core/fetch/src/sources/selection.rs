@@ -1,4 +1,7 @@
-//! Selects and orders the sources for a lookup.
+//! Selects and orders the sources (container engines, other nodes and registries) to ask for a manifest or blob.
+//!
+//! A source that keeps failing is paused. After the pause, a single request, the probe, checks whether the source is
+//! back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +11,15 @@ use super::tracked::{Probe, TrackedSource};
 use crate::lookup::{Kind, LookupKey};
 use crate::source::{SourceError, SourceKind};
 
-/// The delay before an upstream registry is asked for a blob as well. With a shorter delay, many busy nodes would each
-/// fetch a copy from that registry.
+/// How long the preceding source has to deliver a blob before an upstream registry is asked as well. With a shorter
+/// delay than this, many busy nodes would each fetch a copy from that registry.
 const UPSTREAM_BLOB_AFTER: Duration = Duration::from_secs(10);
 
 /// The sources for a lookup.
 pub(crate) struct Selection {
     /// The sources that may be asked.
     pub(crate) candidates: Vec<Candidate>,
-    /// Whether another source is known not to have the content, or there are no sources at all.
+    /// Whether a source was skipped because it is known to lack the content, or the repository has no sources at all.
     pub(crate) is_known_absent: bool,
     /// The sources that are not asked, with the reasons.
     pub(crate) left_out: Vec<(String, SourceError)>,
@@ -44,11 +47,14 @@ impl Selection {
                 match tracked.admit(now) {
                     (Availability::Paused, _) => selection.left_out.push(tracked.paused_error()),
                     (availability, probe) => {
-                        // A registry may spool a blob for minutes, and a probe would lock out all other requests.
+                        // Release the probe at once for a blob of an upstream registry. The registry may buffer (spool)
+                        // the blob for minutes before it answers, and the probe would block all other requests for that
+                        // long.
                         let may_spool = key.kind == Kind::Blob && tracked.traits.kind == SourceKind::Upstream;
                         if !may_spool {
                             selection.probes.extend(probe);
                         }
+                        // If the source recently failed to read this content, ask it after the healthy sources.
                         let is_unreadable = tracked.is_known_to_be_unreadable(key, now);
                         let availability = if is_unreadable {
                             availability.max(Availability::Doubtful)

@@ -1,4 +1,4 @@
-//! A source with its health and negative caches.
+//! Wraps a source of content (a container engine, other nodes or a registry) with its health and its negative caches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,16 @@ use super::health::{Availability, Health};
 use crate::lookup::LookupKey;
 use crate::source::{Source, SourceError, SourceKind, SourceTraits};
 
-/// How long a source is not asked for a blob that was damaged there, and is asked last for one that could not be read.
-/// Clients try again within this time.
+/// How long a failed read of a blob is remembered. Clients try again within this time.
+///
+/// During this time, the source is skipped for a blob that was damaged, and is asked last for a blob that was
+/// unreadable.
 const DAMAGE_HOLDS: Duration = Duration::from_secs(60);
 
 /// The number of answers, by source and kind of answer.
 pub(super) type Answers = Family<[(&'static str, String); 2], Counter>;
 
-/// The maximum number of remembered repositories of the registry beside this node (on the same machine).
+/// The maximum number of repositories in `served`.
 const SERVED_MAX: usize = 10_000;
 
 /// A source of a node.
@@ -28,7 +30,8 @@ pub(crate) struct TrackedSource {
     pub(crate) source: Arc<dyn Source>,
     pub(crate) traits: SourceTraits,
     pub(crate) health: Mutex<Health>,
-    /// The health of its lists. A source can be slow with lists and quick with content.
+    /// The health of the source for list requests, such as tag lists. A source can be slow with lists and quick with
+    /// content.
     lists: Mutex<Health>,
     absences: Mutex<Absences>,
     /// Content that was damaged.
@@ -36,7 +39,7 @@ pub(crate) struct TrackedSource {
     /// Content that could not be read.
     unreadable: Mutex<Absences>,
     answers: Answers,
-    /// The repositories that the registry beside this node has served.
+    /// The repositories that this source has served. Only recorded if the source is another registry on this machine.
     served: Lru<RepositoryName, ()>,
 }
 
@@ -76,8 +79,10 @@ impl TrackedSource {
         }
     }
 
-    /// Whether this source has served the repository, so that only it can say that a tag there does not exist. Other
-    /// repositories stay usable while the source is down.
+    /// Whether this source is another registry on this machine that has served the repository.
+    ///
+    /// If so, only this source can say that a tag of the repository does not exist. Other repositories stay usable
+    /// while the source is down.
     pub(crate) fn may_have_tags_of(&self, repository: &RepositoryName) -> bool {
         self.served.get(repository).is_some()
     }
@@ -115,14 +120,16 @@ impl TrackedSource {
         self.unreadable.lock().holds(&self.cache_key(key), now)
     }
 
-    /// Records that a blob could not be read in place. Clients that try again get it from other sources, or from this
-    /// one if it was not damaged.
+    /// Records that reading a blob directly from the source, without a local copy, has failed.
+    ///
+    /// Clients that try again get the blob from other sources. This source remains a last resort, unless the blob was
+    /// damaged.
     pub(crate) fn failed_in_place(&self, key: &LookupKey, now: Duration, error: &SourceError) {
         if matches!(error, SourceError::Damaged(_)) {
             self.damages.lock().note(self.cache_key(key), now, DAMAGE_HOLDS);
             return self.failed(key, now, Duration::ZERO, error);
         }
-        // This does not change the health of the source.
+        // An unreadable blob does not count against the health of the source.
         self.unreadable.lock().note(self.cache_key(key), now, DAMAGE_HOLDS);
         self.count("unreadable");
         let label = &self.traits.label;
@@ -136,7 +143,7 @@ impl TrackedSource {
         self.record_success(|health| health.answered(took));
     }
 
-    /// Whether lists are made without this source at present.
+    /// Whether list requests skip this source at present, because its earlier lists timed out.
     pub(crate) fn is_left_out_of_lists(&self, now: Duration) -> bool {
         self.lists.lock().availability(now) == Availability::Paused
     }
@@ -162,7 +169,7 @@ impl TrackedSource {
         self.record_success(Health::worked);
     }
 
-    /// Records that a download left a sender of this source for a faster sender.
+    /// Records that a download switched from a machine of this source to a faster machine.
     pub(crate) fn was_overtaken(&self) {
         self.count("overtaken");
     }
@@ -231,6 +238,7 @@ impl TrackedSource {
         self.answers.get_or_create(&labels).inc();
     }
 
+    /// The key for the negative caches. It includes the user only if the source restricts access.
     fn cache_key(&self, key: &LookupKey) -> LookupKey {
         if self.source.is_private() { key.clone() } else { key.without_user() }
     }

@@ -1,7 +1,9 @@
-//! One layer as a lower directory of overlayfs, with the files that containerd's own unpacking gives it.
+//! Represents one layer as a lower directory of overlayfs. The files are the same as if containerd had unpacked the
+//! layer.
 //!
 //! containerd applies a layer to an empty directory. So a path never follows a link of a lower layer, and the lower
-//! layers matter only for directories that have no entry of their own.
+//! layers matter only for "implied" directories, which appear in paths but have no tar entry of their own. An implied
+//! directory inherits its metadata from the lower layers.
 
 use dockless_tar::Whiteout;
 use dockless_tar::{Entry, Kind};
@@ -14,13 +16,14 @@ const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 const SET_GROUP_ID: u32 = 0o2000;
 /// Maximum total length of the paths of directories that have no tar entry.
 const IMPLIED_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of those paths that lead through symbolic links of one lower layer. Each may take a millisecond.
+/// Maximum number of implied directories whose paths lead through symbolic links of one lower layer. Resolving each
+/// path may take a millisecond.
 const LINKED_PATHS_MAX: usize = 10_000;
 
 /// The files of one layer. A whiteout is the character device 0:0.
 pub struct OverlayLayer {
     tree: Tree,
-    /// The directories that wait for the metadata of a lower layer, with their paths.
+    /// The implied directories that have not inherited their metadata yet, with their paths.
     implied: Vec<(InodeId, Vec<u8>)>,
     depends_on_lower: bool,
 }
@@ -38,6 +41,7 @@ impl OverlayLayer {
         }
         let mut tree = builder.finish();
         let implied = implied_directories(&tree)?;
+        // As in Linux, a directory that is created in a set-group-ID directory gets the group of that parent.
         for (id, _) in &implied {
             if let Content::Directory { parent, .. } = tree.0[*id].content
                 && tree.0[parent].permissions & SET_GROUP_ID != 0
@@ -86,6 +90,8 @@ impl OverlayLayer {
                 }
                 found => found,
             };
+            // If the lower layer has no metadata for the path, wait for the next layer. If it has a directory there,
+            // copy the metadata. If it has another kind of file, keep the defaults.
             match found.map(|found| &lower.0[found]) {
                 None | Some(Inode { is_implied: true, .. }) => self.implied.push((id, path)),
                 Some(from) if from.is_directory() => {
@@ -104,7 +110,7 @@ impl OverlayLayer {
     }
 }
 
-/// Layers side by side in one file system, in the directories `0`, `1`, and so on.
+/// Holds several layers side by side in one file system, in the directories `0`, `1`, and so on.
 pub struct OverlayLayers(Vec<Inode>);
 
 impl Default for OverlayLayers {
@@ -159,6 +165,8 @@ impl TreeBuilder {
         if entry.path.is_empty() {
             return Ok(());
         }
+        // Drop all `trusted.` attributes. Keep `user.` attributes only on files and directories, where Linux allows
+        // them.
         let takes_user_attributes = matches!(entry.kind, Kind::File | Kind::HardLink | Kind::Directory);
         entry.attributes.retain(|(name, _)| {
             !name.starts_with("SCHILY.xattr.trusted.")
@@ -197,8 +205,8 @@ impl TreeBuilder {
             self.inodes.push(Inode { content, permissions: 0, is_implied: false, ..Inode::implied(0) });
             return self.link(parent, hidden, self.inodes.len() - 1);
         }
-        // An existing directory keeps the attributes that its new entry does not name. A hard link entry changes the
-        // metadata of its target.
+        // Two kinds of entries update an existing inode. An entry for an existing directory replaces its metadata, but
+        // keeps the attributes that the entry does not set. A hard link entry changes the metadata of its target.
         let directory = existing(self, name)
             .filter(|id| entry.kind == Kind::Directory && self.inodes[*id].is_directory());
         if directory.is_none() && !self.add(&entry, offset)? {

@@ -1,11 +1,14 @@
-//! The bin of this node, from which deleted images can be restored. This module expires its entries, frees their space
-//! for quotas and on a full disk, and purges images.
+//! The recycle bin of this node, from which deleted images can be restored. This module expires the entries of the bin,
+//! frees their space when a quota or the disk is full, and purges images.
 //!
-//! A deleted image is in one of two places. At first the repository still has its layers, and after the deletion of a
-//! tag also its manifest, as unused content. If that is removed while the bin has its entry, the bin keeps the text of
-//! the manifest and the files of the layers. So the order of two steps decides what happens:
+//! A deleted image is in one of two places. At first its layers are still in the repository, as unused content. If only
+//! a tag was deleted, the manifest is still there too. When this unused content is removed from the repository while
+//! the bin has an entry for the image, the bin keeps the text of the manifest and the files of the layers.
 //!
-//! - Removing alone *releases* an image. It counts for no quota any more, and can still be restored.
+//! So there are two steps: removing the content from the repository, and forgetting the entries in the bin. Their order
+//! decides what happens:
+//!
+//! - Removing alone *releases* an image. It no longer counts towards any quota, and can still be restored.
 //! - Forgetting the entries first, and then removing, *purges* it. Garbage collection does that too.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,10 +29,13 @@ use crate::page::scan;
 use crate::signature_tag::signature_subject;
 use crate::storage::LocalStorage;
 
-/// Added to the time of a deletion when the disk is short. Caches go first, because they can be fetched again.
+/// Makes the bin the last thing to be evicted when the disk is full.
+///
+/// Eviction takes the oldest entries first, and this offset is added to the time of each deletion. Caches go first,
+/// because their content can be fetched again.
 const AFTER_CACHES_MS: u64 = u64::MAX / 2;
 
-/// The referrers of one manifest that are purged with it. Garbage collection removes further ones.
+/// The maximum number of referrers that are purged with a manifest. Garbage collection removes the rest.
 const REFERRERS_MAX: usize = 1_000;
 
 /// The result of a purge on one node.
@@ -43,7 +49,7 @@ pub struct PurgedHere {
     pub bytes: u64,
 }
 
-/// Works on the bin in the ledger of this node.
+/// Works on the bin in this node's ledger (its metadata database).
 pub struct LocalBin {
     local: Arc<LocalStorage>,
     gc: Arc<GarbageCollector>,
@@ -60,7 +66,7 @@ struct BinSize {
     bytes: u64,
 }
 
-/// Whether content is removed although it was pulled, or asked for, a short time ago.
+/// What to do with content that was pulled, or that a push asked for, a short time ago.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfUsed {
     Keep,
@@ -109,8 +115,8 @@ pub fn entries<'a>(
 }
 
 impl Run<'_> {
-    /// Forgets the deletions whose grace period is over, after the entry `after`, which it advances. Returns whether it
-    /// has reached the end.
+    /// Forgets the deletions whose grace period is over. Starts after the entry `after`, and advances `after`. Returns
+    /// whether the end of the bin was reached.
     pub(super) async fn forget_deleted(&mut self, after: &mut Option<String>) -> Result<bool, Error> {
         let until_ms = match self.wait {
             Wait::Full => self.now_ms.saturating_sub(millis(self.local.settings.gc_grace)),
@@ -192,8 +198,8 @@ impl LocalBin {
         entries(&self.local.view()?, &BinScope::Repository(repository.clone())).collect()
     }
 
-    /// Takes deleted images out of the repositories that `applies` accepts, and keeps them in the bin. Returns whether
-    /// there were any.
+    /// Releases the deleted images of the repositories for which `applies` is true. The images stay in the bin. Returns
+    /// whether there were any.
     pub(crate) fn release<'a>(
         &'a self,
         applies: &'a (dyn Fn(&RepositoryName) -> bool + Sync),
@@ -216,7 +222,8 @@ impl LocalBin {
     async fn release_from(&self, repository: &RepositoryName) -> Result<bool, Error> {
         let mut run = self.begin_run().await?;
         let mut has_released = false;
-        // Each round adds entries for the platforms, referrers and layers of what it has removed.
+        // Repeat, because each round adds bin entries for the platforms, referrers and layers of the manifests that it
+        // has removed.
         loop {
             let digests = self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect();
             if !run.remove_deleted(repository, &digests, IfUsed::Keep).await? {
@@ -239,8 +246,9 @@ impl LocalBin {
 
     /// Removes deleted images for good, with their platforms, signatures and layers.
     ///
-    /// What other images of the repository or of its bin need stays. Without `images`, purges the repository's whole
-    /// bin. `parts` are further manifests and blobs of these images that other members know of.
+    /// Content stays if another image in the repository or in its bin needs it. If `images` is `None`, the whole bin of
+    /// the repository is purged. `parts` are further manifests and blobs of these images, which other nodes have
+    /// reported. `deleted_ms` is the time of the deletion.
     pub fn purge<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -312,7 +320,7 @@ impl LocalBin {
         Ok(linked)
     }
 
-    /// The size of each repository's bin. Blocks.
+    /// The size of each repository's bin. This call blocks the thread.
     fn sizes(&self) -> Result<BTreeMap<RepositoryName, BinSize>, Error> {
         let view = self.local.view()?;
         let mut sizes = BTreeMap::<_, BinSize>::new();
@@ -333,6 +341,7 @@ impl LocalBin {
             }
             let mut bytes = 0;
             for (blob, size) in blobs {
+                // Reading two repositories that hold the blob is enough to tell whether any other repository has it.
                 let is_only_here =
                     view.blob_holders(&blob, None, 2)?.iter().all(|holder| *holder == repository);
                 if is_only_here && counted.insert(blob) {
@@ -347,7 +356,7 @@ impl LocalBin {
     }
 }
 
-/// The blobs of an image and of its platforms, with their sizes, that no manifest with a tag references.
+/// The blobs of an image and of its platforms, with their sizes. Blobs that a tagged image references are left out.
 fn blobs_of_untagged(
     view: &View,
     repository: &RepositoryName,
@@ -369,7 +378,8 @@ fn blobs_of_untagged(
     Ok(blobs)
 }
 
-/// All that belongs to `images`, and all that the other entries of the bin need. Blocks.
+/// Returns two sets: the content that belongs to `images`, and the content that the other images in the bin need. This
+/// call blocks the thread.
 fn content_to_purge(
     view: &View,
     repository: &RepositoryName,
@@ -395,9 +405,10 @@ fn content_to_purge(
         }
     }
     let content = parts_of(view, repository, roots, &attached)?;
+    // An entry is another image unless it is being purged, or is only a platform, referrer or blob of a purged image.
     let is_other_image = |entry: &&BinEntry| match &entry.content {
         _ if images.contains(&entry.digest) => false,
-        // A platform can have a tag of its own.
+        // An ordinary tag always counts as another image, even if it points to a platform of a purged image.
         BinContent::Tag { tag, .. } if signature_subject(tag).is_none() => true,
         BinContent::Tag { .. } | BinContent::Manifest { .. } => {
             !parts.contains(&entry.digest) || !content.contains(&entry.digest)
@@ -408,7 +419,8 @@ fn content_to_purge(
     Ok((content, parts_of(view, repository, others, &attached)?))
 }
 
-/// Extends `found` by everything that its manifests reference or that refers to them, in the repository or its bin.
+/// Adds to `found`, recursively, everything that its manifests reference and all their referrers. Looks in both the
+/// repository and its bin. `attached` has the referrers in the bin, by subject.
 fn parts_of(
     view: &View,
     repository: &RepositoryName,

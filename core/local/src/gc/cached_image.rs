@@ -1,4 +1,5 @@
-//! The unit of eviction: an image with its platforms and referrers, and its last use.
+//! Describes a cached image, which is evicted as a whole, together with its platforms and referrers. Also finds out
+//! when the image was last used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ pub(super) struct CachedImage {
     /// Its top-level manifest.
     pub(super) root: Digest,
     pub(super) manifests: BTreeSet<Digest>,
-    /// The blobs that are linked here, with their sizes.
+    /// The blobs of the image that the repository has on this node, with their sizes.
     pub(super) blobs: BTreeMap<Digest, u64>,
     /// When any of its manifests was last pulled, tagged or copied, in milliseconds since 1970.
     pub(super) used_ms: u64,
@@ -37,6 +38,8 @@ impl CachedImage {
         let mut images = Vec::new();
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
             let digest = digest?;
+            // The keeper is the tag or manifest that protects this manifest from garbage collection. A manifest is
+            // top-level if it has a tag of its own, or no keeper at all.
             let is_root = match view.keeper(repository, &digest)? {
                 Some(Keeper::Tag { of, .. }) => of == digest,
                 keeper => keeper.is_none(),
@@ -57,7 +60,8 @@ impl CachedImage {
         let mut manifests = BTreeSet::new();
         let mut blobs = BTreeMap::new();
         let mut used_ms = 0;
-        // Manifests beyond the limit of a walk count as images of their own once this image is gone.
+        // Ignore that the walk may stop at its limit of manifests. The remaining manifests count as separate images
+        // once this image is gone.
         let _ = view.walk_image(repository, root, ImageParts::EntriesAndReferrers, |digest, facts| {
             let Some(facts) = facts else { return Ok(()) };
             used_ms = used_ms.max(last_use(view, uses, repository, &digest)?);
@@ -98,12 +102,14 @@ pub fn last_use(
     Ok(last_ms)
 }
 
-/// Whether a client pushed a manifest to this member of a swarm.
+/// Whether a client pushed the manifest to this node, rather than to another member of its swarm (a group of nodes that
+/// share images). Always `false` outside a swarm.
 pub(super) fn was_pushed_here(
     view: &View,
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<bool, Error> {
     let change = view.change(repository, &Reference::Digest(digest.clone()))?;
+    // The stamp of the manifest's latest change names the node that made the change.
     Ok(change.zip(view.member()?).is_some_and(|(change, member)| change.stamp.node == member.node))
 }

@@ -1,4 +1,8 @@
-//! Eviction of images that can be fetched again: from an upstream registry, or from the replica holders of a swarm.
+//! Evicts images that can be fetched again, either from an upstream registry or from other nodes.
+//!
+//! A swarm is a group of nodes (members) that share images. The members that must keep a repository are its replica
+//! holders; on other members, the repository is only a cache. The ledger is the metadata database. An orphan is a blob
+//! file that no repository has. The bin holds deleted images that can still be restored.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashSet};
@@ -20,23 +24,28 @@ use crate::fetch::Fetch;
 use crate::page::scan;
 use crate::storage::LocalStorage;
 
-/// A run for `limits.copies_bytes_max` frees 1/10 of the limit, so that the next pull does not trigger another one.
+/// Eviction for `limits.copies_bytes_max` goes below that limit by the limit divided by this number, so that the next
+/// pull does not trigger another eviction.
 const FREED_PART: u64 = 10;
 
-/// A pull may still be running for this long after its manifest was sent. During that time the image keeps its
-/// manifests, which the trust policy and agents need to admit its layers.
+/// A pull may still be running for this long after its manifest was sent.
+///
+/// During that time the image keeps its manifests, because the trust policy and Dockless agents need the manifests to
+/// decide whether to allow its layers.
 const PULLED_WITHIN: Duration = Duration::from_secs(10 * 60);
 
-/// How long a new image may exceed `limits.copies_bytes_max`: until its client has asked for the layers.
+/// A newly used image is not evicted for this long, even if it exceeds `limits.copies_bytes_max`. This gives its client
+/// time to request the layers.
 const LIMITED_AFTER: Duration = Duration::from_secs(10);
 
-/// How long the deletion of a file waits for its lock, whose holder may be waiting for this eviction.
+/// How long the deletion of a file waits for the file's lock. The wait is limited because the task that has the lock
+/// may itself be waiting for this eviction.
 const LOCKED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The members of a swarm that keep the replicas of repositories.
 #[async_trait]
 pub trait ReplicaHolders: Send + Sync {
-    /// Whether this node keeps no replicas at all, not even of what was pushed to it.
+    /// Whether this node is only a cache. Such a node keeps no replicas, not even of the images that were pushed to it.
     fn is_cache(&self) -> bool;
 
     /// Whether enough other members are the replica holders of a repository, so that its content here is a cache.
@@ -86,7 +95,7 @@ impl Evictor {
             || self.holders().is_some_and(|holders| holders.is_surplus(repository))
     }
 
-    /// Evicts images of mirrored registries until they have at most `bytes_max` bytes; returns the freed bytes.
+    /// Evicts images of mirrored registries until they take at most `bytes_max` bytes; returns the freed bytes.
     pub(crate) async fn limit_mirrors(self: &Arc<Self>, bytes_max: u64) -> Result<u64, Error> {
         self.gc.uses.synchronize().await?;
         let this = self.clone();
@@ -115,7 +124,8 @@ impl Evictor {
         Ok(freed)
     }
 
-    /// Evicts the images of mirrored registries that were not used for some time; returns the freed bytes.
+    /// Evicts the images of mirrored registries that have not been used for the duration `unused_for`; returns the
+    /// freed bytes.
     pub(crate) async fn expire_mirrors(self: &Arc<Self>, unused_for: Duration) -> Result<u64, Error> {
         self.gc.uses.synchronize().await?;
         let this = self.clone();
@@ -139,7 +149,7 @@ impl Evictor {
         self.local.runtime.clock.unix_ms() < at_ms.saturating_add(millis(time))
     }
 
-    /// The images that no pull, push or mount is using, the most recently used first. Blocks.
+    /// The images that no pull, push or mount is using, the most recently used first. This call blocks the thread.
     fn idle_images(&self, view: &View, repositories: &[RepositoryName]) -> Result<Vec<CachedImage>, Error> {
         let mut images = Vec::new();
         for repository in repositories {
@@ -150,7 +160,9 @@ impl Evictor {
             }
         }
         images.sort_by_key(|image| Reverse(image.used_ms));
-        // A shared layer that is in use protects only the most recently used image that has it, not all of them.
+        // A layer that is in use protects only one of the images that share it: the most recently used image. `claimed`
+        // collects the layers that already protect an image, and the top-level manifests of images that wait for a
+        // download.
         let mut claimed = HashSet::new();
         for (repository, digest) in self.fetcher.running_downloads() {
             let users = view.referencing(&repository, &digest, PAGE)?;
@@ -197,6 +209,7 @@ impl Evictor {
         Ok(false)
     }
 
+    /// Everything that can be evicted: cached images and blobs, and orphans that the bin does not need.
     async fn list(self: &Arc<Self>) -> Result<Vec<CacheEntry>, Error> {
         self.gc.uses.synchronize().await?;
         let this = self.clone();
@@ -218,7 +231,8 @@ impl Evictor {
         Ok(entries)
     }
 
-    /// The cached images, and the blobs of mirrors that were pulled without a manifest. Blocks.
+    /// The cached images, and those blobs of mirrored repositories that were pulled without a manifest. This call
+    /// blocks the thread.
     fn cached(self: &Arc<Self>) -> Result<Vec<CacheEntry>, Error> {
         let view = self.local.view()?;
         let mut entries = Vec::new();
@@ -296,14 +310,14 @@ impl Evictor {
                     let delete = Command::DeleteTag { repository: repository.clone(), tag, only_if: None };
                     let _ = self.local.submit(delete).await?;
                 }
-                // A copy is not worth a place in the bin.
+                // Drop the image from the bin too, because a mirrored image can be fetched again.
                 bin::forget(&self.local, repository, &[root.clone()].into(), u64::MAX).await?;
             } else {
                 // Keep the tags: they belong to the whole swarm.
                 let command = Command::DropCopy { repository: repository.clone(), digest: root.clone() };
                 let _ = self.local.submit(command).await?;
             }
-            // Each round releases the platforms and referrers of what it removed.
+            // Repeat, because removing a manifest leaves its platforms and referrers unused.
             while self.remove_unused(repository, ReferenceKind::Manifest, &image.manifests).await? {}
             self.remove_blobs(repository, image.blobs.keys().cloned().collect()).await?
         } else {
@@ -321,6 +335,7 @@ impl Evictor {
         let mut blobs = Vec::new();
         for blob in image.blobs.keys().filter(|blob| !self.is_in_use(repository, blob)) {
             let users = view.referencing(repository, blob, PAGE)?;
+            // A full page may omit some of the manifests that reference the blob, so keep the blob to be safe.
             let mut stays = users.len() == PAGE || self.has_own_push(&view, repository, &users)?;
             for user in users.iter().filter(|user| !image.manifests.contains(user)) {
                 stays = stays || last_use(&view, &self.gc.uses, repository, user)? > image.used_ms;
@@ -385,8 +400,8 @@ impl Evictor {
         Ok(())
     }
 
-    /// Whether the file of a blob without a repository may be deleted. A file that an upload has announced (`expected`)
-    /// may be about to be linked or read.
+    /// Whether the file of a blob without a repository may be deleted. If an upload has just announced the file
+    /// (`expected`), the file stays, because it may soon be added to a repository or read.
     fn is_due(&self, orphan: &OrphanBlob) -> bool {
         !orphan.expected || !self.is_within(orphan.since_ms, push_pause(&self.local.settings))
     }
@@ -422,6 +437,7 @@ impl Evictable for Evictor {
     }
 }
 
+/// Builds a candidate for eviction. If `evict` fails, the error is logged and no bytes count as freed.
 pub(super) fn entry(
     used_ms: u64,
     bytes: u64,
