@@ -1,4 +1,7 @@
-//! A retention rule, and the tags that it keeps. CONTRIBUTING.md says where else a new condition goes.
+//! A retention rule, and the tags that it keeps. CONTRIBUTING.md lists the other places to change for a new condition.
+//!
+//! A signature tag, such as `sha256-HEX.sig`, attaches a signature to an image. The object storage keeps each object of
+//! a bucket under a tag too. A swarm is a group of nodes that exchange changes, of which the latest wins.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use crate::error::Error;
 use crate::page::scan;
 use crate::signature_tag::signature_subject;
 
-/// A retention rule. The first one that matches a repository applies.
+/// A retention rule. In a list of rules, the first one that matches a repository applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retention {
     /// The pattern for repositories.
@@ -23,8 +26,8 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// The form of the rule that the members of a cluster compare. Without `untagged_for`, it equals the form of
-    /// earlier releases.
+    /// The form of the rule that the members of a cluster compare. A rule without `untagged_for` has the same form as
+    /// in earlier releases, so that they can compare it too.
     #[must_use]
     pub fn comparable(&self) -> Value {
         let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = &self.keep;
@@ -37,7 +40,7 @@ impl Retention {
         }
     }
 
-    /// The rule that keeps what this one or `other` keeps. `untagged_for` is the default for a rule that does not set
+    /// The rule that keeps whatever `self` or `other` keeps. `untagged_for` is the default for a rule that does not set
     /// it.
     pub(crate) fn or(mut self, other: Self, untagged_for: Duration) -> Self {
         self.keep.newest = self.keep.newest.max(other.keep.newest);
@@ -53,7 +56,7 @@ impl Retention {
 }
 
 /// Conditions for keeping a tag, one of which must be met. Immutable tags, tags of unknown age and objects of
-/// buckets are always kept, and signature tags as long as their image.
+/// buckets are always kept. A signature tag is kept as long as its image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keep {
     /// The number of newest tags to keep.
@@ -69,7 +72,7 @@ pub struct Keep {
 }
 
 impl Keep {
-    /// The tags that each condition keeps, in words. `in_words` writes a time.
+    /// Describes the tags that each condition keeps. `in_words` formats a duration.
     pub fn conditions(&self, in_words: fn(Duration) -> String) -> Vec<String> {
         let Self { newest, pushed_within, pulled_within, tags, untagged_for: _ } = self;
         let mut kept = Vec::new();
@@ -87,7 +90,7 @@ impl Keep {
         kept
     }
 
-    /// Whether a tag that was never pulled is kept, whatever other tags there are.
+    /// Whether the name or the push time of a tag is enough to keep it, regardless of pulls and of other tags.
     pub(crate) fn covers_push(&self, tag: &Tag, pushed_ms: u64, now_ms: u64) -> bool {
         self.covers_name(tag) || is_within(pushed_ms, self.pushed_within, now_ms)
     }
@@ -123,7 +126,7 @@ impl Keep {
             // `changed_ms`.
             let pushed_ms = since_ms.map(|at_ms| at_ms.max(*changed_ms));
             Ok(Some(match (pushed_ms, subject) {
-                // Rules for images would delete the data of users.
+                // Keep objects, because rules that are meant for images would delete the data of users.
                 _ if is_object_tag(tag) => "an object of a bucket",
                 _ if is_immutable(tag) => "immutable",
                 _ if self.covers_name(tag) => "kept by its name",
@@ -143,7 +146,8 @@ impl Keep {
                 }
                 (Some(at_ms), _) if is_within(at_ms, self.pushed_within, now_ms) => "pushed lately",
                 _ if self.pulled_within.is_none() => return Ok(None),
-                // Only a member with the manifest knows the platforms whose uses count.
+                // Keep the tag if its manifest is not here: pulls of the image's platforms count too, and only the
+                // manifest lists them.
                 _ if view.manifest_head(repository, digest)?.is_none() => ELSEWHERE,
                 _ if is_within(last_pull(digest)?, self.pulled_within, now_ms) => "pulled lately",
                 _ => return Ok(None),
@@ -178,15 +182,17 @@ pub(crate) struct RetentionFacts<'a> {
     pub(crate) now_ms: u64,
     /// Pushes and pulls are known until this time.
     pub(crate) until_ms: u64,
+    /// `gc.grace`: how long a signature tag waits for the push of its image.
     pub(crate) grace: Duration,
     pub(crate) is_immutable: &'a dyn Fn(&Tag) -> bool,
+    /// Returns when an image was last pulled.
     pub(crate) last_pull: &'a dyn Fn(&Digest) -> Result<u64, Error>,
 }
 
 /// The reason to keep a tag that an unreachable member may have pushed or pulled.
 pub(crate) const UNCONFIRMED: &str = "kept until the other members agree";
 
-/// The reason to keep a tag whose pulls only the replica holders know.
+/// The reason to keep a tag whose manifest is only on other members, so that its last pull is unknown here.
 pub(crate) const ELSEWHERE: &str = "its image is on other members";
 
 /// A tag and the reason to keep it.
@@ -201,10 +207,11 @@ pub struct EvaluatedTag {
     pub(crate) image: Option<Digest>,
     /// The time of the push that was evaluated.
     pub(crate) since_ms: Option<u64>,
-    /// In a swarm, the time of the change that was evaluated.
+    /// In a swarm, the time of the tag's latest change; 0 if no change is recorded.
     pub(crate) changed_ms: u64,
 }
 
+/// A tag before it is evaluated. Its times mean the same as those of `EvaluatedTag`.
 pub(crate) struct DatedTag {
     tag: Tag,
     digest: Digest,
@@ -225,7 +232,7 @@ pub(crate) fn dated_tags(view: &View, repository: &RepositoryName) -> Result<Vec
         let changed_ms = change.map_or(0, |change| change.stamp.time_ms);
         let mut subject = signature_subject(&tag);
         if subject.is_some() && !tag.as_str().contains('.') && !lists_referrers(view, repository, &digest)? {
-            // Some build tools tag images with a hash in the same form.
+            // Treat it as the tag of an image, because some build tools also give images tags of the form `sha256-HEX`.
             subject = None;
         }
         tags.push(DatedTag { tag, digest, since_ms, changed_ms, subject });
@@ -233,7 +240,8 @@ pub(crate) fn dated_tags(view: &View, repository: &RepositoryName) -> Result<Vec
     Ok(tags)
 }
 
-/// Whether a manifest may be an index of the referrers tag schema: it lists no layers and no images without a subject.
+/// Whether a manifest may be an index of the referrers tag schema. Such an index is empty or lists manifests that have
+/// a subject. Only the first entry is checked.
 fn lists_referrers(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
     let facts = view.facts(repository, digest)?.unwrap_or_default();
     let Some(first) = facts.references.first() else { return Ok(true) };

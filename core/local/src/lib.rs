@@ -1,8 +1,10 @@
 //! What one node stores, and the work that keeps it within its limits and intact.
 //!
 //! [`LocalStorage`] combines the ledger (the database of repositories, tags and manifests) with the blob store.
-//! [`Upkeep`] adds uploads, quotas, garbage collection and scrubbing. They know other nodes and registries only through
-//! the traits [`Names`], [`Membership`] and [`Fetch`].
+//! [`Upkeep`] adds uploads, quotas, garbage collection and scrubbing (the regular verification of stored blobs).
+//!
+//! Both types reach other nodes and registries only through three traits. [`Names`] exchanges changes of tags and
+//! manifests, [`Membership`] describes the node's cluster, and [`Fetch`] gets content from elsewhere.
 
 mod actor;
 mod backups;

@@ -1,5 +1,9 @@
 //! The trait [`Names`]: how a node exchanges changes with the other members of its swarm. A *name* is a tag or the
 //! digest of a manifest in a repository.
+//!
+//! A *swarm* is a group of nodes that each have their own ledger (the metadata database). For each name, the latest
+//! change wins. A *replica* is a member's copy of a repository, and an *engine* is a container engine, such as Docker,
+//! on a member's machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,23 +25,24 @@ pub enum Freshness {
     Unconfirmed,
     /// The upstream registry did not answer, so it may have a newer image.
     Stale,
-    /// Another node has more names of the repository, which are still arriving. Only for a refresh of all names.
+    /// Another node has more names of the repository, which are still arriving. Only a refresh of all names returns
+    /// this.
     Partial,
 }
 
 /// How safe an acknowledged change is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Copies {
-    /// As many nodes have it as the settings ask for.
+    /// As many nodes have the change as the settings require.
     Enough,
     /// No other member has confirmed it yet.
     OnlyHere,
 }
 
-/// The newest image of a tag, which a member that is away may be the only one to have.
+/// The newest image of a tag, when its only copy may be on an unreachable member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AwaitedImage {
-    /// The image, if the tag has moved to it here. Otherwise the member has only announced its push.
+    /// The image, if the tag already points to it on this node; `None` if the member has only announced the push.
     pub newest: Option<Digest>,
     /// The name of that member.
     pub holder: String,
@@ -45,12 +50,12 @@ pub struct AwaitedImage {
     pub is_overdue: bool,
 }
 
-/// What the engines of a swarm have under a tag that nobody has pushed.
+/// The result of asking the engines of a swarm for an image whose tag was never pushed to the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LatestBuild {
     /// No member offers an image.
     None,
-    /// No member offers an image any more. The engines of this machine may have a pulled copy of one.
+    /// No member offers an image any more. The engines of this machine may still have a copy that they pulled earlier.
     Withdrawn,
     /// The image that was built last.
     Found {
@@ -64,7 +69,7 @@ pub enum LatestBuild {
 /// A list to which other members of a swarm contribute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ListOf {
-    /// The repositories or buckets.
+    /// The repositories, or the buckets of the object storage.
     Repositories,
     /// The tags of a repository, or the objects of a bucket.
     Tags(RepositoryName),
@@ -103,7 +108,7 @@ pub enum NamesError {
         confirmed: usize,
         /// The number that must have it.
         required: usize,
-        /// The last error of a replica holder.
+        /// The last error of a member that should store a replica.
         problem: String,
     },
     /// A change needs this many replicas, and the node has no members.
@@ -140,7 +145,7 @@ pub enum NamesError {
          they are back (`dockless swarm status`), or remove those that are gone for good with `dockless swarm forget`"
     )]
     ListersUnreachable,
-    /// A list of repositories would have to ask more than this many members.
+    /// Listing the repositories would require requests to more than this many members.
     #[error(
         "this swarm has more than {0} members, too many to list the repositories of all: list the tags of a repository \
          by its name, or search in the console"
@@ -204,8 +209,8 @@ pub trait Names: Send + Sync {
     /// Whether the blobs of a repository are spread over the members, so that a replica lacks some on purpose.
     fn is_spread(&self, repository: &RepositoryName) -> bool;
 
-    /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
-    /// repository are complete.
+    /// Confirms that a name that was not found here exists on no other node. If `name` is `None`, confirms that the
+    /// lists of the repository are complete.
     ///
     /// # Errors
     /// Nodes that may have it are unreachable.
@@ -215,17 +220,19 @@ pub trait Names: Send + Sync {
         name: Option<&Reference>,
     ) -> Result<(), NamesError>;
 
-    /// Whether all members that may have entries have contributed to a list that was `begun` at this time of the
-    /// monotonic clock. [`Freshness::Unconfirmed`] for the replica of a node that reaches no other member.
+    /// Checks that a list has the entries of all members. `begun` is when the listing began, on the monotonic clock.
+    ///
+    /// Returns [`Freshness::Unconfirmed`] if this node has a replica but reaches no other member.
     ///
     /// # Errors
     /// Why the list may lack entries.
     fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError>;
 
-    /// Whether this node is one of two servers, each of which has all that the other has confirmed.
+    /// Whether this node is one of only two servers in its swarm. Each of the two then has every change that the other
+    /// has confirmed.
     fn is_one_of_two(&self) -> bool;
 
-    /// The links of a blob on the nodes that respond: in one repository, or in any.
+    /// Asks other nodes which of their repositories have a blob. `repository` limits the search to one repository.
     async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink>;
 
     /// Manifests or blobs that other nodes store in a repository: a few thousand at most. Empty only if those nodes
@@ -248,18 +255,20 @@ pub trait Names: Send + Sync {
     /// Whether this node has a replica of a repository, or has pushed to it.
     fn has_replica(&self, repository: &RepositoryName) -> bool;
 
-    /// Whether this node may delete an unused manifest for the whole swarm. A node that has only pulled the manifest
-    /// does not know what keeps it. `pusher` is `None` if that is unknown.
+    /// Whether this node may delete an unused manifest for the whole swarm.
+    ///
+    /// A node that has only pulled the manifest does not know which tags or indexes need it. `pusher` is the node that
+    /// received the push of the manifest, if known.
     fn may_prune(&self, repository: &RepositoryName, pusher: Option<NodeId>) -> bool;
 
-    /// The other reachable nodes with a replica of a repository, and then its other writers.
+    /// The other reachable nodes with a replica of a repository, followed by the other nodes that have written to it.
     async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId>;
 
     /// Whether this node only caches a repository. Its retention rules must then not delete what the other members
     /// store.
     fn leaves_retention_to_others(&self, repository: &RepositoryName) -> bool;
 
-    /// The other nodes that mirror the upstream registry of a repository, and whose tags this node trusts.
+    /// The other nodes that mirror the upstream registry of a repository, as far as this node trusts their tags.
     fn mirrors_of(&self, repository: &RepositoryName) -> Vec<NodeId>;
 
     /// Asks the members for the images that their engines offer under a tag.
@@ -322,7 +331,8 @@ impl NameSync {
         others.pushed(repository).await.map_err(Error::from)
     }
 
-    /// Tells other nodes of a deletion. Too few replicas are no error, because a client cannot repeat a deletion.
+    /// Tells other nodes of a deletion. Only logs a warning if too few nodes confirm it, because a client cannot repeat
+    /// a deletion.
     pub async fn deleted(&self, repository: &RepositoryName) {
         let Some(others) = &self.0 else { return };
         if let Err(error) = others.deleted(repository).await {
@@ -339,6 +349,7 @@ pub struct BlobLink {
     pub size: u64,
     /// A manifest of the repository that references it.
     pub referenced_by: Option<Digest>,
-    /// When it was last pushed or promised to a push, in milliseconds since 1970 by the clock of that member.
+    /// When the blob was last pushed, or a pushing client was told that it exists. In milliseconds since 1970 by the
+    /// clock of that member.
     pub used_ms: u64,
 }

@@ -4,8 +4,8 @@ use std::iter::successors;
 
 use dockless_meta::LedgerError;
 
-/// The maximum number of items of a page: 10,000 of the longest names are 2.6 MB of JSON. It is also the default, for
-/// clients that do not follow links to the next page.
+/// The maximum number of items in a page, which is 2.6 MB of JSON with the longest names. It is also the default page
+/// size, for clients that do not follow links to the next page.
 pub const PAGE_ITEMS_MAX: usize = 10_000;
 
 /// A part of a list.
@@ -24,13 +24,14 @@ impl<T> Default for Page<T> {
 }
 
 impl<T: Ord + AsRef<str>> Page<T> {
-    /// Merges this page, which begins after `last`, with other items of the list: in byte order, without duplicates, at
-    /// most `limit`.
+    /// Merges this page, which begins after `last`, with the items that the list has `elsewhere`. The result has at
+    /// most `limit` items, in byte order and without duplicates.
     pub fn merged(self, elsewhere: impl IntoIterator<Item = T>, last: Option<&str>, limit: usize) -> Self {
         if limit == 0 {
             return Self::default();
         }
-        // If the list of this node continues, other names after the end of this page must wait for the next one.
+        // If this page has a successor, leave out the items from elsewhere that sort after its end. They belong on a
+        // later page.
         let end = self.next;
         let within = |item: &T| {
             let text = item.as_ref();
@@ -48,19 +49,19 @@ impl<T: Ord + AsRef<str>> Page<T> {
         Self { items, next: end }
     }
 
-    /// Like [`Page::merged`], with items of a list that may continue too. The result ends where the first of the two
-    /// pages ends.
+    /// Like [`Page::merged`], but `elsewhere` is a page of a list that may continue too. The result ends where the
+    /// first of the two pages ends.
     pub fn merged_with_page(self, elsewhere: Self, last: Option<&str>, limit: usize) -> Self {
         let next = self.next.into_iter().chain(elsewhere.next).min();
         Self { items: Vec::new(), next }.merged(self.items.into_iter().chain(elsewhere.items), last, limit)
     }
 }
 
-/// Rows that [`scan`] reads at once.
+/// The number of rows that [`scan`] reads at once.
 const SCANNED_AT_ONCE: usize = 1_000;
 
-/// Iterates over all rows of a list in the ledger, and ends after an error. `read(after, limit)` returns at most
-/// `limit` rows after the row `after`.
+/// Iterates over all rows of a list in the ledger (the metadata database), and ends after an error.
+/// `read(after, limit)` returns at most `limit` rows after the row `after`.
 pub fn scan<T>(
     read: impl Fn(Option<&T>, usize) -> Result<Vec<T>, LedgerError>,
 ) -> impl Iterator<Item = Result<T, LedgerError>> {

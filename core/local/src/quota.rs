@@ -1,5 +1,9 @@
-//! Quotas on the bytes of repositories, for each or for all together. Received bytes of unfinished uploads count as
-//! well, so that concurrent pushes cannot exceed a quota together.
+//! Quotas on the bytes of repositories. A quota limits each matching repository separately, or all of them together.
+//! Received bytes of unfinished uploads count as well, so that concurrent pushes cannot exceed a quota together.
+//!
+//! The ledger (the metadata database) knows the stored bytes. A volume is a virtual disk that is stored beside the
+//! registry. Its size counts towards the quota of the repository that holds its snapshots. In return, that size
+//! *covers* one full snapshot, whose bytes do not count again.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -31,7 +35,7 @@ const SUM_USED_FOR: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaUse {
     pub quota: Quota,
-    /// Stored and received bytes; if each repository has its own quota, those of the fullest one.
+    /// The stored and received bytes. If each repository has its own limit, these are the bytes of the fullest one.
     pub used: u64,
 }
 
@@ -68,11 +72,13 @@ struct State {
     is_loaded: bool,
     /// The repositories of open uploads, and their bytes.
     uploads: HashMap<UploadId, (RepositoryName, u64)>,
+    /// The bytes of open uploads, for each counter.
     reserved: HashMap<Pool, u64>,
+    /// The cached sums of stored bytes, by the position of the quota.
     sums: HashMap<usize, Sum>,
 }
 
-/// What bytes are needed for.
+/// The purpose for which space is requested.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose<'a> {
     /// An upload, for which the bytes are reserved.
@@ -100,7 +106,7 @@ impl Quotas {
         }
     }
 
-    /// Applies other quotas. Open uploads are counted again before the next check.
+    /// Replaces the quotas. Open uploads are counted again before the next check.
     pub(crate) fn replace(&self, rules: &[Quota]) {
         let mut state = self.state.lock();
         if **self.rules.load() != rules {
@@ -120,7 +126,7 @@ impl Quotas {
         self.rules.load().iter().any(|rule| rule.covers(repository))
     }
 
-    /// Whether a quota applies to `to` that does not count the bytes of `from` already.
+    /// Whether some quota applies to the repository `to` but not to the repository `from`.
     pub fn differ(&self, from: &RepositoryName, to: &RepositoryName) -> bool {
         self.rules.load().iter().any(|rule| rule.covers(to) && !rule.covers(from))
     }
@@ -172,7 +178,8 @@ impl Quotas {
             .collect()
     }
 
-    /// Fails if another `bytes` in a repository would exceed a quota. `stored` of them are new on this node.
+    /// Fails if another `bytes` in a repository would exceed a quota. `stored` is the part of `bytes` that this node
+    /// does not have yet. Only that part counts for a quota on the whole node.
     pub async fn check(&self, repository: &RepositoryName, bytes: u64, stored: u64) -> Result<(), Error> {
         if !self.apply_to(repository) {
             return Ok(());
@@ -216,7 +223,7 @@ impl Quotas {
         self.uses_of(&self.rules.load())
     }
 
-    /// The usage of quotas, which need not be in force.
+    /// The usage of the given quotas, which need not be in force.
     pub fn uses_of(&self, quotas: &[Quota]) -> Result<Vec<QuotaUse>, Error> {
         let view = self.local.view()?;
         let rules = self.rules.load();
@@ -263,7 +270,8 @@ impl Quotas {
         if !state.is_loaded {
             state.is_loaded = true;
             for upload in uploads {
-                // A running upload has reserved its bytes since the quotas were replaced.
+                // Skip an upload that has already reserved its bytes since the quotas were replaced. Also skip the
+                // node's own downloads, which are stored as uploads too.
                 if state.uploads.contains_key(&upload.id) || interrupted::digest_of(&upload).is_some() {
                     continue;
                 }
@@ -287,8 +295,10 @@ impl Quotas {
         Ok(())
     }
 
-    /// As [`Quotas::reserve`], but if needed releases deleted images and cancels abandoned uploads that count towards
-    /// the same quotas.
+    /// As [`Quotas::reserve`], but frees space if a quota is exceeded.
+    ///
+    /// First removes the content of deleted images, then cancels abandoned uploads. Both steps affect only repositories
+    /// that share a quota with `repository`.
     async fn make_room(
         &self,
         repository: &RepositoryName,
@@ -320,7 +330,8 @@ impl Quotas {
         reserved
     }
 
-    /// Reserves `bytes` for an upload. For another purpose, only checks whether they would fit.
+    /// Raises the reservation of an upload to `bytes`. For another purpose, only checks whether the bytes would fit.
+    /// `stored` is the part of `bytes` that is new on this node.
     fn reserve(
         &self,
         repository: &RepositoryName,
@@ -383,7 +394,8 @@ impl Quotas {
         Ok(())
     }
 
-    /// The stored bytes. The view is created under the lock, so that it contains the uploads that have just ended.
+    /// The stored bytes of a counter. The ledger is read while `state` is locked, so that the result includes the
+    /// uploads that have just ended.
     fn used(&self, state: &mut State, pool: &Pool, quota: &Quota, source: SumSource) -> Result<u64, Error> {
         let view = self.local.view()?;
         if let Some(repository) = &pool.repository {
@@ -448,6 +460,7 @@ fn is_for_whole_node(quota: &Quota) -> bool {
     quota.repositories.iter().any(|pattern| pattern.as_str() == "**")
 }
 
+/// Calls `visit` once for each repository to which a quota applies.
 fn each_usage(
     view: &View,
     quota: &Quota,

@@ -1,5 +1,8 @@
 //! Scrubbing: all blobs are regularly read and verified at a low rate, so that damage is found while a good copy
 //! exists. The progress survives restarts.
+//!
+//! A *pass* reads every blob once. Blobs are on a disk or in an S3 bucket. A damaged blob is fetched again from a
+//! *source*: another node or an upstream registry.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -18,10 +21,10 @@ use crate::error::Error;
 use crate::fetch::Fetch;
 use crate::storage::LocalStorage;
 
-/// The read rate: a tenth of that of a hard disk.
+/// The read rate: a tenth of a hard disk's throughput.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// How often the task checks whether a pass is due; also its delay after the start.
+/// How often the task checks whether a pass is due. The task also waits this long before its first check.
 const CHECK_EVERY: Duration = Duration::from_secs(600);
 
 /// The progress is stored after this many blobs.
@@ -29,6 +32,7 @@ const SAVED_EVERY: usize = 100;
 
 /// Blobs up to this size are read several at a time, because in a bucket their round trips take most of the time.
 const SMALL_BYTES_MAX: u64 = 256 << 10;
+/// The number of small blobs that are read concurrently.
 const SMALL_AT_ONCE: usize = 16;
 
 /// After this many failed attempts at the same blob, the pass skips that blob.
@@ -37,7 +41,7 @@ const ATTEMPTS_MAX: u32 = 3;
 /// The maximum number of damaged blobs that are remembered.
 const DAMAGED_MAX: usize = 1_000;
 
-/// The maximum number of repositories for which sources are asked for a damaged blob.
+/// A damaged blob may be in many repositories. The sources of at most this many repositories are asked for it.
 const HOLDERS_MAX: usize = 10;
 
 const FILE: &str = "scrub.json";
@@ -101,7 +105,8 @@ pub(crate) async fn run(
         }
         let Some(every) = scrubber.local.settings.scrub_every else { return };
         let scrubbing = Box::pin(scrubber.scrub_if_due(&*fetcher, every));
-        // Progress that is not stored yet is repeated after the next start.
+        // A shutdown may cancel the pass at any point. The work since the last saved progress is then repeated after
+        // the restart.
         let stopped = std::pin::pin!(stopping.requested());
         let ended = futures_util::future::select(scrubbing, stopped).await;
         if let futures_util::future::Either::Left((scrubbed, _)) = ended {
@@ -113,9 +118,9 @@ pub(crate) async fn run(
 /// Verifies the stored blobs, and replaces damaged ones from sources.
 pub struct Scrubber {
     local: Arc<LocalStorage>,
-    /// The progress of a registry in memory, which has no file for it.
+    /// The progress, for an in-memory registry, which has no progress file.
     progress: Mutex<ScrubStatus>,
-    /// The blob at which the latest attempts failed, and their number.
+    /// The blob at which the latest attempts failed, and the number of those attempts.
     failing: Mutex<Option<(Digest, u32)>>,
     reporter: Reporter,
 }
@@ -171,7 +176,8 @@ impl Scrubber {
         loop {
             let mut page = self.local.view()?.blobs(status.after.as_ref(), SAVED_EVERY)?;
             let Some((last, _)) = page.last().cloned() else { break };
-            // Only the leader verifies the blobs in a shared bucket, so that each is downloaded once.
+            // In a cluster, only the leader verifies the blobs in the shared bucket, so that each blob is downloaded
+            // only once.
             if self.local.membership().is_some_and(|membership| !membership.leads()) {
                 page.retain(|(digest, _)| self.local.blobs.sharing(digest) != Sharing::Stored);
             }
@@ -215,7 +221,8 @@ impl Scrubber {
         stream::iter(reading).buffer_unordered(SMALL_AT_ONCE).collect().await
     }
 
-    /// Counts a failure at a blob. Returns whether to skip the blob, which would otherwise end every pass.
+    /// Counts a failure at a blob. Returns whether to skip the blob, so that one unreadable blob cannot block the pass
+    /// for ever.
     fn gives_up(&self, digest: &Digest) -> bool {
         let mut failing = self.failing.lock();
         let attempts = match failing.take() {
@@ -246,7 +253,7 @@ impl Scrubber {
         }
         let holders = self.local.view()?.blob_holders(digest, None, HOLDERS_MAX)?;
         if holders.is_empty() {
-            // It was deleted meanwhile.
+            // No repository has the blob any more: it was deleted meanwhile.
             return Ok(());
         }
         self.local.note_missing(digest);

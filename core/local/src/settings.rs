@@ -1,4 +1,7 @@
 //! The settings of what a node stores, and for how long.
+//!
+//! A comment that begins with a name in backticks gives the key in the configuration file. A *retention rule* says
+//! which tags are kept, and a *mirror* is a repository that caches an upstream registry.
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use dockless_spans::IndexSettings;
 
 use crate::keep::Retention;
 
-/// What a node accepts and keeps. The limits of uploads are settings of the store.
+/// What a node accepts and keeps. The limits of uploads belong to the settings of the blob store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageSettings {
     /// `read_only`: whether changes are refused.
@@ -18,27 +21,30 @@ pub struct StorageSettings {
     pub immutable_tags: Vec<ImmutableTags>,
     /// `uploads.expire_after`: uploads are deleted after this time without new bytes.
     pub upload_expires_after: Duration,
-    /// `uploads.open_max`, which the store enforces. Clients have shares of it.
+    /// `uploads.open_max`: the maximum number of open uploads, which the blob store enforces. Each client may use only
+    /// a share of them.
     pub uploads_max: usize,
     /// `gc.grace`: how long unused content is kept, so that pushes which rely on it succeed.
     pub gc_grace: Duration,
     /// `gc.untagged_after`: how long a manifest is kept after it lost its tag, or was pushed or pulled without one;
     /// `None` means for ever.
     pub gc_untagged_after: Option<Duration>,
-    /// `gc.retention`: which tags are kept, by repository. Without a rule, all are.
+    /// `gc.retention`: which tags are kept, by repository. Without a rule, all tags are kept.
     pub retention: Vec<Retention>,
-    /// The retention rules in the ledger. Where one of them and one of `retention` match, a tag stays if either keeps it.
+    /// The retention rules that administrators have stored in the ledger (the metadata database). If a rule here and a
+    /// rule in `retention` both match, a tag stays if either rule keeps it.
     pub shared_retention: Vec<Retention>,
-    /// The versions of `shared_retention` that several members wrote concurrently. A tag stays if any version keeps it.
+    /// The versions of `shared_retention` that several nodes wrote concurrently. A tag stays if any version keeps it.
     pub contested_retention: Vec<Vec<Retention>>,
-    /// The retention rules of owners. Every matching rule applies in addition to the administrators' rules, so these
-    /// rules only keep more.
+    /// The retention rules that owners of repositories have set. Every matching rule applies in addition to the
+    /// administrators' rules, so it can only add to what those rules keep.
     pub owners_retention: Vec<Retention>,
     /// Repositories that hold the signatures of other repositories. The registry takes them from its trust policy.
     pub signature_repositories: Vec<RepositoryName>,
     /// `storage.quotas`: the maximum size of repositories.
     pub quotas: Vec<Quota>,
-    /// `index`: the indexes of layers, and the span cache.
+    /// `index`: the indexes that allow random access to layers, and the cache for the pieces (spans) that are read
+    /// through them.
     pub index: IndexSettings,
     /// `storage.scrub_every`: how often all blobs are verified; `None` means never.
     pub scrub_every: Option<Duration>,
@@ -93,7 +99,8 @@ impl StorageSettings {
         self.immutable_tags.iter().any(|rule| rule.repositories.matches(repository.as_str()))
     }
 
-    /// Whether a tag is immutable. The tags in which a bucket keeps its objects follow only rules that name buckets.
+    /// Whether a tag is immutable. The object storage keeps objects under tags too. Such a tag follows only rules whose
+    /// pattern explicitly names buckets.
     pub fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
         self.immutable_tags.iter().any(|rule| {
             let name = repository.as_str();
@@ -104,7 +111,7 @@ impl StorageSettings {
     }
 
     /// The retention rule of a repository. A mirror follows only rules that name its upstream registry, and the
-    /// snapshots of a volume only rules that name `volumes/`.
+    /// snapshots of a volume follow only rules that name `volumes/`.
     pub fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<Retention> {
         let applies = |Retention { repositories, .. }: &&Retention| {
             repositories.applies_to(repository.as_str(), RuleKind::Retention)
@@ -115,14 +122,15 @@ impl StorageSettings {
         let of_administrators = self.shared_retention.iter().find(applies);
         let mut of_owners = Vec::from_iter(self.owners_retention.iter().filter(applies).cloned());
         for rule in &mut of_owners {
-            // `gc.untagged_after` is a rule of administrators too.
+            // An owner cannot go below `gc.untagged_after`, because administrators have set that too.
             rule.keep.untagged_for = rule.keep.untagged_for.map(|time| time.max(untagged_for));
         }
 
         let mut rules = Vec::new();
         rules.extend(of_file.cloned());
         rules.extend(of_administrators.cloned());
-        // Contested rules only keep more. Alone they do not count, because one side has removed them.
+        // Add the concurrent versions only if a rule from the ledger matches. Otherwise one of the concurrent writers
+        // has removed the rule, and the other versions must not delete tags.
         if of_administrators.is_some() || !of_owners.is_empty() {
             for contested in &self.contested_retention {
                 rules.extend(contested.iter().find(applies).cloned());

@@ -1,4 +1,7 @@
-//! Secret keys, as rows of the ledger that every member of a cluster, or of a swarm that shares accounts, has.
+//! Secret keys that several nodes share, stored as rows of the ledger (the metadata database).
+//!
+//! The rows are replicated like user accounts. So every member of a cluster has them, and so does every member of a
+//! swarm that shares its accounts.
 
 use dockless_meta::{AccountChange, View};
 use dockless_oci::Digest;
@@ -12,10 +15,11 @@ use crate::storage::LocalStorage;
 /// The format of the rows.
 const VERSION: u32 = 1;
 
-/// The maximum number of keys that are read for one purpose. A swarm has a key for each member that created its own.
+/// The maximum number of keys that are read for one purpose. A swarm can have many, because each member may have
+/// created its own key.
 const KEYS_MAX: usize = 1_000;
 
-/// The value of a row `key/PURPOSE/ID`.
+/// The value of a row `key/PURPOSE/ID`. `ID` is the first 32 hex digits of the secret's SHA-256.
 #[derive(Serialize, Deserialize)]
 struct KeyRow {
     version: u32,
@@ -31,7 +35,7 @@ pub fn keys_in(view: &View, purpose: &str) -> Result<Vec<String>, Error> {
     Ok(keys.into_iter().map(|key| key.secret).collect())
 }
 
-/// The key and the value of the row for a secret.
+/// The ledger row that stores a secret: the row's name and its JSON value.
 pub fn key_row(purpose: &str, secret: &str, created_ms: u64) -> (String, String) {
     let value = json!(KeyRow { version: VERSION, created_ms, secret: secret.to_owned() });
     (format!("key/{purpose}/{}", &Digest::sha256(secret.as_bytes()).hex()[..32]), value.to_string())
@@ -47,7 +51,7 @@ impl<'a> SharedKeys<'a> {
         keys_in(&self.0.view()?, purpose)
     }
 
-    /// Stores a key, unless the registry has it.
+    /// Stores a key, unless the registry already has it.
     pub fn add(self, purpose: &'a str, secret: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let (key, value) = key_row(purpose, secret, self.0.runtime.clock.unix_ms());

@@ -1,11 +1,12 @@
-//! Tags that attach signatures to an image: those of cosign, and the referrers tag schema of the specification.
+//! Tags that attach signatures to an image: the tags of cosign, and those of the referrers tag schema in the OCI
+//! distribution specification.
 
 use dockless_oci::{Digest, Tag};
 
-/// What follows the digest in the tags of the referrers tag schema and of cosign.
+/// The suffixes after the digest in such a tag. The referrers tag schema uses the empty suffix, and cosign the others.
 const SUFFIXES: [&str; 4] = ["", ".sig", ".att", ".sbom"];
 
-/// The manifest that a tag such as `sha256-HEX.sig` belongs to; `None` for the tag of an image.
+/// The manifest that a tag such as `sha256-HEX.sig` belongs to; `None` for an ordinary tag.
 #[must_use]
 pub fn signature_subject(tag: &Tag) -> Option<Digest> {
     let hex = tag.as_str().strip_prefix("sha256-")?.split('.').next()?;

@@ -1,4 +1,5 @@
-//! Metrics of the registry. The number of labels does not depend on the content.
+//! Metrics of the registry. All labels have a fixed set of values, so the number of time series does not grow with the
+//! stored content.
 
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ pub struct Statistics {
     uploads: Counted,
     mounts: Counted,
     cache: Counted,
+    /// The manifests, blobs and files that garbage collection has removed.
     collected: Counted,
     policy_violations: Counted,
     freed_bytes: Counter,
@@ -88,6 +90,7 @@ impl Statistics {
         self.deleted.get_or_create(&content_label(content)).inc();
     }
 
+    /// Counts what garbage collection has removed.
     pub(crate) fn collected(&self, manifests: u64, blobs: u64, files: u64, bytes: u64) {
         for (content, count) in [("manifest", manifests), ("blob", blobs), ("file", files)] {
             self.collected.get_or_create(&[("content", content)]).inc_by(count);
@@ -114,6 +117,7 @@ impl Statistics {
         self.policy_violations.get_or_create(&[("refused", yes_or_no(refused))]).inc();
     }
 
+    /// Counts a lookup in the in-memory cache.
     pub(crate) fn lookup(&self, hit: bool) {
         self.cache.get_or_create(&[("hit", yes_or_no(hit))]).inc();
     }
@@ -138,7 +142,7 @@ pub(crate) fn gauge(value: u64) -> Gauge {
     gauge
 }
 
-/// Reads the totals of the ledger when the metrics are requested.
+/// Reads the totals of the ledger (the metadata database) when the metrics are requested.
 pub(crate) struct TotalsCollector(pub(crate) Arc<dyn Ledger>);
 
 impl std::fmt::Debug for TotalsCollector {

@@ -1,5 +1,9 @@
 //! What this node stores: the ledger (the metadata database) and the blobs, with their locks and their cache. This
 //! module never fetches from other nodes or registries.
+//!
+//! A cluster is a group of nodes that share one replicated ledger. A swarm is a group of nodes that exchange changes,
+//! of which the latest wins. A blob is *linked* if a repository has it. The members of a cluster may keep their blobs
+//! in a shared S3 bucket.
 
 pub(crate) mod expiry;
 pub(crate) mod index_demand;
@@ -41,14 +45,15 @@ use crate::storage::open_uploads::OpenUploads;
 /// The number of locks for repositories with immutable tags: enough that concurrent pushes rarely share one.
 const REPOSITORY_LOCKS: usize = 64;
 
-/// The number of locks for blob files: one for each first byte of a digest, like the directories.
+/// The number of locks for blob files: one for each first byte of a digest, just as the blob store has one directory
+/// for each.
 const FILE_LOCKS: usize = 256;
 
-/// The maximum number of digests that are remembered as missing on the disk. Beyond it, all are forgotten, and found
-/// missing again when they are pulled.
+/// The maximum number of digests that are remembered as missing on the disk. Beyond it, the set is cleared. The next
+/// pull of such a blob adds it again.
 const MISSING_MAX: usize = 10_000;
 
-/// Learns of the tags that retention rules delete on this node.
+/// A callback that receives the tags that retention rules delete on this node.
 pub type ExpiryObserver = Box<dyn Fn(&RepositoryName, &[Tag]) + Send + Sync>;
 
 /// A node's place in a cluster.
@@ -56,16 +61,17 @@ pub trait Membership: Send + Sync {
     /// Whether the node is in a cluster at all.
     fn is_member(&self) -> bool;
 
-    /// The name of the node, if it is in one.
+    /// The name of the node, if it is in a cluster.
     fn name(&self) -> Option<String>;
 
-    /// Whether this node does the work that one member does for the whole cluster.
+    /// Whether this node is the leader, which runs the tasks that are needed only once in the cluster.
     fn leads(&self) -> bool;
 
     /// Whether all members are known to have this node's retention rules and immutable tags.
     fn shares_retention(&self) -> bool;
 
-    /// Whether the cluster is known to go on without this node: it has not joined yet, is behind, or was removed.
+    /// Whether the cluster is known to operate without this node, because the node has not joined yet, is behind, or
+    /// was removed.
     fn is_left_behind(&self) -> bool;
 
     /// Waits until this node has the changes that the leader has now. Returns at once without a majority.
@@ -96,17 +102,23 @@ pub struct LocalStorage {
     pub(crate) open_uploads: OpenUploads,
     pub index_duties: IndexDuties,
     pub index_demand: IndexDemand,
+    /// The open files of layers that were just pushed into a bucket and wait to be indexed.
     pub pushed: Arc<PushedFiles>,
     pub interrupted: Arc<InterruptedDownloads>,
+    /// Knows which tags were copied here without their push time.
     pub guessed_times: OnceLock<Weak<dyn GuessedTimes>>,
     pub expiry_observer: OnceLock<ExpiryObserver>,
     pub statistics: Statistics,
+    /// The users who made recent changes, as long as the ledger has not recorded them.
     pub unsaved_authors: Unsaved,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
-    /// Read while a tag is set to a stored manifest, written while retention removes tags. The ledger cannot tell a
-    /// repeated push from no change, so retention must not check a tag before such a push and remove it after.
+    /// Locked for reading while a tag is set to a stored manifest, and for writing while retention removes tags.
+    ///
+    /// The ledger cannot tell a tag that was pushed again from an unchanged one. So such a push must not happen between
+    /// retention's check of the tag and its removal.
     pub expiry: RwLock<()>,
+    /// The linked blobs whose files were found missing or damaged.
     missing: Mutex<HashSet<Digest>>,
     membership: OnceLock<Weak<dyn Membership>>,
     stop: ShutdownTrigger,
@@ -203,8 +215,8 @@ impl LocalStorage {
     /// Submits a command to the ledger; returns its events, or why it was refused.
     pub async fn submit(&self, command: Command) -> Result<Result<Vec<Event>, Rejection>, Error> {
         let command = match command {
-            // Link a shared blob with another command: the local file lock does not keep other members from collecting
-            // it.
+            // A blob in a shared bucket needs a special command, because the local file lock does not keep other
+            // members from collecting the blob.
             Command::LinkBlob { repository, digest, size } if self.blobs.sharing(&digest) != Sharing::Own => {
                 Command::ChangeShared(SharedChange::Link { repository, digest, size })
             }
@@ -218,13 +230,15 @@ impl LocalStorage {
             }
             _ => false,
         };
+        // Give the commands of one larger deletion the same time, so that they can be restored together.
         let time_ms = if is_deletion { Actor::deletion_ms(self.runtime.clock.unix_ms()) } else { None };
         let applied = self.ledger.submit_at(command, time_ms).await?;
         self.unsaved_authors.note(&applied);
         Ok(applied.outcome)
     }
 
-    /// Changes rows; returns false if one of them was changed meanwhile.
+    /// Changes key-value rows of the ledger, such as accounts, by compare-and-swap. Returns false if one of the rows
+    /// was changed meanwhile.
     pub async fn change_rows(&self, changes: Vec<AccountChange>) -> Result<bool, Error> {
         self.writable()?;
         match self.submit(Command::ChangeAccounts { changes }).await? {
@@ -242,7 +256,8 @@ impl LocalStorage {
         self.repository_locks[index].lock().await
     }
 
-    /// The lock for the files of a group of blobs: adding a file takes it for reading, garbage collection for writing.
+    /// The lock for the files of all blobs whose digests have the same first byte. Adding a file takes it for reading,
+    /// and garbage collection takes it for writing.
     pub fn file_lock(&self, digest: &Digest) -> &RwLock<()> {
         &self.file_locks[file_group(digest)]
     }
@@ -282,13 +297,15 @@ impl LocalStorage {
         let _ = self.membership.set(membership);
     }
 
-    /// This node's place in a cluster, once that is connected.
+    /// This node's place in a cluster, or `None` before `set_membership` is called.
     pub fn membership(&self) -> Option<Arc<dyn Membership>> {
         self.membership.get()?.upgrade()
     }
 
-    /// Repeats a lookup of a manifest that failed on a cluster member, once the member has all acknowledged changes.
-    /// Acknowledgements do not wait for a member that is slow or has just returned.
+    /// Looks up a manifest. If a cluster member does not find it, the member catches up with the leader and looks
+    /// again.
+    ///
+    /// This is needed because a push is acknowledged without waiting for a member that is slow or has just returned.
     pub async fn unless_behind<T, F: Future<Output = Result<T, Error>>>(
         &self,
         look_up: impl Fn() -> F,
@@ -302,7 +319,7 @@ impl LocalStorage {
         look_up().await
     }
 
-    /// Refuses on a cluster member whose ledger may lack acknowledged changes.
+    /// Fails if this node is a cluster member whose ledger may lack acknowledged changes.
     pub fn follows_cluster(&self) -> Result<(), Error> {
         if !self.ledger.is_replicated() {
             return Ok(());

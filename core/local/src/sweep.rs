@@ -11,7 +11,7 @@ use crate::quota::Quotas;
 use crate::statistics::UploadStep;
 use crate::storage::{LocalStorage, interrupted};
 
-/// The maximum time between two runs. A run is cheap, since the number of uploads is limited.
+/// The maximum time between two runs. A run is cheap, because the number of uploads is limited.
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The minimum time between two runs.
@@ -60,7 +60,8 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, E
     }
     for upload in uploads {
         let kept_ms = match interrupted::digest_of(&upload) {
-            // Keep an interrupted download longer, unless another source has sent the blob since.
+            // The node's own interrupted downloads are stored as uploads too. Keep such a download longer, unless the
+            // blob has since arrived from another source.
             Some(digest) if !local.has_file(&digest).await.unwrap_or(false) => {
                 interrupted::KEPT_FOR.as_millis() as u64
             }
@@ -81,7 +82,7 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, E
             Err(error) => failed = Some(error),
         }
     }
-    // An upload that cannot be deleted does not keep the others from being deleted.
+    // Report a failure only now, so that one failing upload does not prevent the deletion of the others.
     match failed {
         Some(error) => Err(error.into()),
         None => Ok(dropped),

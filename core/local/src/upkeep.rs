@@ -20,11 +20,15 @@ use crate::upload::Uploads;
 /// The parts that work on a [`LocalStorage`].
 #[derive(Clone)]
 pub struct Upkeep {
+    /// The indexes that allow random access to layers.
     pub layers: Arc<Layers>,
     pub gc: Arc<GarbageCollector>,
+    /// Removes cached images when disk space is needed.
     pub evictor: Arc<Evictor>,
+    /// The recycle bin for deleted images.
     pub bin: Arc<LocalBin>,
     pub quotas: Arc<Quotas>,
+    /// Regularly verifies the stored blobs.
     pub scrubber: Arc<Scrubber>,
     pub uploads: Arc<Uploads>,
 }
@@ -59,12 +63,12 @@ impl Upkeep {
         Self { layers, gc, evictor, bin, quotas, scrubber, uploads }
     }
 
-    /// Garbage collection with these sources.
+    /// Returns a handle for garbage collection that reaches other nodes and registries through `fetcher`.
     pub fn collector(&self, fetcher: Arc<dyn Fetch>) -> Collector {
         Collector { fetcher, gc: self.gc.clone(), evictor: self.evictor.clone() }
     }
 
-    /// Applies other immutable tags, retention rules and quotas.
+    /// Applies changed settings for immutable tags, retention rules and quotas.
     pub fn replace_settings(&self, settings: StorageSettings) {
         let local = &self.uploads.local;
         self.quotas.replace(&settings.quotas);

@@ -1,4 +1,7 @@
-//! Receives the blobs that clients upload, and checks their permissions, quotas and shares of open uploads.
+//! Receives the blobs that clients upload, and checks permissions and quotas.
+//!
+//! The number of open uploads is limited. Each upload takes a *slot*, and each client may use only a share of the
+//! slots. To *link* a blob is to record in the ledger (the metadata database) that a repository has it.
 
 use std::sync::Arc;
 
@@ -18,10 +21,11 @@ use crate::statistics::{Content, UploadStep};
 use crate::storage::LocalStorage;
 use crate::storage::open_uploads::TrackedWriter;
 
-/// The most bytes that [`Uploads::store_blob`] stores without an upload. Writing them takes less time than their sync.
+/// The maximum size of a blob that [`Uploads::store_blob`] stores without an upload. Writing this many bytes takes less
+/// time than syncing them.
 pub const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// The abandoned uploads that one request cancels to make room.
+/// The maximum number of abandoned uploads that one request cancels to free a slot.
 const CANCELLED_MAX: usize = 16;
 
 /// Receives blobs from clients.
@@ -42,6 +46,7 @@ impl Uploads {
         Box::pin(async move {
             self.local.writable()?;
             self.require_push(caller, repository)?;
+            // The size is not known yet, so check only that one more byte fits.
             self.quotas.check(repository, 1, 1).await?;
             let upload = NewUpload {
                 repository: repository.clone(),
@@ -70,6 +75,7 @@ impl Uploads {
                 return Ok(slot);
             }
             let mut abandoned = open.abandoned(own_uploads);
+            // Cancel the uploads of others only if the caller could use the freed slot within its share.
             if abandoned.is_empty() && !open.pool.exceeds_any_share(in_use.own + 1) {
                 abandoned = open.abandoned(self.local.blobs.uploads().await?);
             }
@@ -97,7 +103,9 @@ impl Uploads {
         Ok(())
     }
 
-    /// The state of an upload. Uploads of other users or repositories count as unknown. [`Error::Denied`] if the token
+    /// The state of an upload. Uploads of other users or repositories count as unknown.
+    ///
+    /// Fails with [`Error::Denied`] if the token
     /// has expired and is no longer valid for this upload.
     pub fn upload<'a>(
         &'a self,
@@ -128,7 +136,7 @@ impl Uploads {
 
     /// Returns a writer that continues an upload at offset `at`. Older writers of the upload fail from now on.
     ///
-    /// [`Error::RangeInvalid`] with the right offset if `at` is wrong.
+    /// Fails with [`Error::RangeInvalid`] and the right offset if `at` is wrong.
     pub fn append<'a>(
         &'a self,
         caller: &'a Caller,
@@ -158,10 +166,10 @@ impl Uploads {
     /// Turns an upload into a blob of its repository; returns the size. Everything is durable afterwards. Several
     /// uploads of one digest can finish at the same time.
     ///
-    /// The ledger lists the digest before the file gets its name, so that a crash leaves no unknown file. The bytes are
-    /// synced meanwhile.
+    /// The ledger records the digest before the file gets its final name, so that a crash leaves no unknown file. The
+    /// bytes are synced meanwhile.
     ///
-    /// [`Error::DigestInvalid`] if the bytes have another digest; the upload is then deleted.
+    /// Fails with [`Error::DigestInvalid`] if the bytes have another digest; the upload is then deleted.
     pub fn finish<'a>(
         &'a self,
         caller: &'a Caller,
@@ -257,10 +265,12 @@ impl Uploads {
         Ok(())
     }
 
-    /// Takes over a file from the store's directory for such files, without copying, and links the blob to a
-    /// repository. Returns its size, or `None` if there is no such file. For the owner of the node.
+    /// Moves a file into the blob store without copying it, and links the blob to a repository.
     ///
-    /// [`Error::DigestInvalid`] when the file has other bytes; it is then removed.
+    /// The owner of the node must have put the file into the store's directory for handed-over files. Returns the size,
+    /// or `None` if the file is not there.
+    ///
+    /// Fails with [`Error::DigestInvalid`] if the bytes have another digest; the file is then removed.
     pub fn take_over<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -277,7 +287,7 @@ impl Uploads {
                 local.submit(Command::ExpectBlob { digest: digest.clone() }).await??;
                 let Some(size) = local.blobs.take_over(&digest).await? else { return Ok(None) };
                 local.note_present(&digest);
-                // Without a link, the garbage collector removes the file again.
+                // If this check fails, the blob gets no link, and garbage collection removes the file again.
                 quotas.check(&repository, size, size).await?;
                 local.submit(Command::LinkBlob { repository: repository.clone(), digest, size }).await??;
                 quotas.added(&repository, size);
@@ -317,7 +327,7 @@ impl Uploads {
         error
     }
 
-    /// [`Error::Denied`] unless the caller may push to the repository.
+    /// Fails with [`Error::Denied`] unless the caller may push to the repository.
     pub fn require_push(&self, caller: &Caller, repository: &RepositoryName) -> Result<(), Error> {
         if caller.may(repository, Action::Push) {
             return Ok(());

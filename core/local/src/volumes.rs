@@ -1,4 +1,5 @@
-//! Volumes are stored beside the registry. They count for its quotas, and are part of its backups.
+//! The registry's interface to volumes: virtual disks that are stored beside the registry. Volumes count towards the
+//! registry's quotas, and are part of its backups.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,10 +15,10 @@ pub trait VolumeStorage: Send + Sync {
     /// The size of each volume, for quotas.
     fn sizes(&self) -> Vec<VolumeSize>;
 
-    /// What the operator should correct, as sentences.
+    /// The problems that the operator should correct, one sentence each.
     fn problems(&self) -> Vec<String>;
 
-    /// Keeps the current state of all volumes for a backup.
+    /// Preserves (freezes) the current state of all volumes, so that a backup can copy it.
     async fn freeze_all(&self) -> Result<FrozenVolumes, Error>;
 }
 
@@ -28,14 +29,15 @@ pub struct VolumeSize {
     pub repository: RepositoryName,
     /// Its size in bytes.
     pub size: u64,
-    /// The bytes that its chunks take.
+    /// The bytes that its stored data takes up.
     pub used: u64,
 }
 
 impl VolumeSize {
-    /// The bytes in the volume's repository that its size already pays for: enough for one snapshot of a full volume.
+    /// How many bytes the volume's repository may hold without further charge to the quota, because the volume's size
+    /// is already charged. It is enough for one snapshot of a full volume.
     pub(crate) fn covered(&self) -> u64 {
-        // The pages and manifests of a snapshot take less than one part in 256.
+        // Add room for the metadata of a snapshot, which takes less than 1/256 of the volume's size.
         self.size.max(self.used) + self.size / 256
     }
 }
@@ -47,6 +49,6 @@ pub struct FrozenVolumes {
     pub directory: Option<PathBuf>,
     /// The volumes that were left out, each with the reason.
     pub left_out: Vec<(String, String)>,
-    /// Keeps the node from removing the directory, until the backup takes this lock itself.
+    /// A file lock that keeps the node from removing the directory. It is held until the backup takes the lock itself.
     pub lock: Option<Arc<dyn DiskFile>>,
 }

@@ -1,10 +1,12 @@
-//! Rows of accounts: users, organisations and tokens. The ledger keeps them as text and does not read them.
+//! Rows of accounts: users, organisations and tokens. The ledger (the metadata database) stores the rows as text and
+//! does not interpret them.
 
-/// The maximum number of rows that one [`Command::ChangeAccounts`](crate::Command::ChangeAccounts) changes: an account
-/// with all its tokens.
+/// The maximum number of rows that one [`Command::ChangeAccounts`](crate::Command::ChangeAccounts) changes. It is
+/// enough for an account with all its tokens.
 pub const ACCOUNT_CHANGES_MAX: usize = 1_000;
 
-/// The maximum length of the key and values of one row together. An organisation with 10,000 members has 300 KiB.
+/// The maximum total length of a row's key, old value and new value. The row of an organisation with 10,000 members
+/// takes 300 KiB.
 pub const ACCOUNT_BYTES_MAX: usize = 1 << 20;
 
 /// A change of one row.

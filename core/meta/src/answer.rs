@@ -1,4 +1,6 @@
 //! The results of queries to a [`View`](crate::View).
+//!
+//! A view is a snapshot of the ledger (the metadata database). A *link* records that a repository has a blob.
 
 use bytes::Bytes;
 use dockless_oci::digest::Digest;
@@ -61,7 +63,7 @@ pub struct Totals {
 pub struct OrphanBlob {
     /// The blob.
     pub digest: Digest,
-    /// When the last link was removed or the file was last expected, in milliseconds since 1970.
+    /// When the last link was removed or an upload last announced the file, in milliseconds since 1970.
     pub since_ms: u64,
     /// True if an upload announced the file ([`Command::ExpectBlob`]) and may still publish it; false if the last link
     /// was removed.
@@ -81,7 +83,7 @@ pub struct Unused {
     pub kind: ReferenceKind,
     /// Since when it may be unused, in milliseconds since 1970.
     pub since_ms: u64,
-    /// The reason.
+    /// Why it may be unused.
     pub cause: UnusedCause,
 }
 
@@ -96,12 +98,13 @@ pub enum UnusedCause {
     Released,
 }
 
-/// An object of the object storage: a manifest with the annotation [`OBJECT_KEY`](crate::OBJECT_KEY).
+/// An object of the S3-compatible object storage. It is stored as a tagged manifest with the annotation
+/// [`OBJECT_KEY`](crate::OBJECT_KEY).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectEntry {
     /// Its name, from the annotation.
     pub name: String,
-    /// The part of its tag after the hash; may be empty.
+    /// The last part of its tag, which has the form `CLASS.HASH.VERSION`; empty if the tag has no version.
     pub version: String,
     /// The manifest.
     pub digest: Digest,
@@ -118,6 +121,6 @@ pub enum Keeper {
         /// The manifest that the tag points to.
         of: Digest,
     },
-    /// An untagged manifest that lists it, or that is its subject, and that has to be deleted first.
+    /// An untagged index that lists this manifest, or its untagged subject. That manifest has to be deleted first.
     Untagged(Digest),
 }

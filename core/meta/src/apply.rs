@@ -1,5 +1,8 @@
-//! Applies commands to the tables. Deterministic: the same commands in the same order give the same tables on every
-//! node.
+//! Applies commands to the tables of the ledger (the metadata database). Deterministic: the same commands in the same
+//! order give the same tables on every node.
+//!
+//! Commands are numbered entries of a journal. A swarm is a group of nodes that exchange changes, of which the latest
+//! wins. A *stamp* is the time and the node of such a change.
 
 mod account;
 mod blob;
@@ -28,7 +31,7 @@ use crate::tables::{Table, TableError, TableWrite};
 type Outcome = Result<Vec<Event>, Rejection>;
 
 /// Applies one command. All checks come before the first write, so a rejected command changes nothing. `index` and
-/// `time_ms` are those of its entry; no clock and no randomness may be used here.
+/// `time_ms` are those of its journal entry; no clock and no randomness may be used here.
 ///
 /// # Errors
 /// If the tables cannot be read or written. The transaction must then be aborted, because it may hold half of a change.
@@ -38,7 +41,8 @@ pub fn apply(
     time_ms: u64,
     command: &Command,
 ) -> Result<Result<Vec<Event>, Rejection>, TableError> {
-    // Read these first, because the command may overwrite or delete their rows.
+    // Look up the manifest's earlier push and the affected scan results first, because the command may overwrite or
+    // delete their rows.
     let earlier_push = origin::earlier_push(tables, command)?;
     let scans = scan_marks::find(tables, command)?;
     let outcome = match command {
@@ -86,7 +90,8 @@ pub fn apply(
     };
     change::stamp(tables, time_ms, command, &events)?;
 
-    // A renewal sets a tag to its current manifest. Store it only in a swarm, whose members must learn the new stamp.
+    // A renewal is an event that sets a tag to the manifest that it already points to. Store renewals only in a swarm,
+    // whose members must learn the new stamp.
     let should_store_renewals = !renewals.is_empty()
         && !matches!(command, Command::CopyManifest(_))
         && change::member(tables)?.is_some();
@@ -94,6 +99,7 @@ pub fn apply(
     if !events.is_empty() || !renewals.is_empty() {
         scan_marks::store(tables, index, &scans)?;
         let mut origins = origin::of_events(tables, command, &events, earlier_push)?;
+        // An origin says which member made a change. Renewals have none.
         origins.extend(renewals.iter().map(|_| None));
         let row = rows::event::encode(&[&events[..], &renewals].concat(), Some(time_ms), &origins);
         tables.put(Table::Events, &key::of_index(index), &row)?;
@@ -119,7 +125,7 @@ pub(crate) fn apply_batch(
     Ok(applied)
 }
 
-/// Deletes the events of up to `limit` commands before `first`; returns true if more are left.
+/// Deletes the events of up to `limit` commands whose index is below `first`; returns true if more are left.
 pub(crate) fn trim_events(tables: &mut dyn TableWrite, first: u64, limit: usize) -> Result<bool, TableError> {
     tables.put(Table::Meta, meta::EVENTS_FROM, &rows::encode_integer(first))?;
     scan_marks::trim(tables, first, limit)?;

@@ -1,7 +1,8 @@
 //! The recycle bin: what was deleted from a repository, for as long as the deletion can be undone.
 //!
-//! The formats of the journal and of snapshots are frozen, so the entries are rows of the table that holds the
-//! accounts. Earlier releases preserve these rows but write none, and nothing else in the ledger depends on them.
+//! The bin is part of the ledger (the metadata database). The formats of the ledger's journal and snapshots are frozen,
+//! so the bin has no table of its own. Its entries are rows of the table that holds the accounts. Earlier releases
+//! preserve these rows but write none, and nothing else in the ledger depends on them.
 //!
 //! | row | value |
 //! | --- | --- |
@@ -10,7 +11,7 @@
 //! | `bin-blobs/DIGEST REPOSITORY` | empty; garbage collection keeps the file of that blob |
 //!
 //! A blob gets an entry only if the repository had it. So a manifest that merely mentions the blob of another
-//! repository does not gain it by being deleted and restored.
+//! repository cannot bring that blob into its own repository by being deleted and restored.
 
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, RepositoryName, Tag};
@@ -24,11 +25,13 @@ use crate::rows::{self, ManifestRow, key};
 use crate::tables::{RANGE_ROWS_MAX, Table, TableError, TableRead, TableWrite};
 use crate::{history, scan_marks};
 
-/// The name prefix of the repositories of object storage. Objects have their own versions, and get no entries.
+/// The name prefix of the repositories of object storage. Objects get no entries in the bin, because the object storage
+/// has its own versioning.
 const BUCKET_PREFIX: &str = "s3/";
 
-/// A flag bit in the time of a `RemoveUnused` that makes the command remove entries of the bin. No content is listed
-/// with such a time, so the command changes nothing in earlier releases.
+/// A flag bit in `since_ms` of a `RemoveUnused` command. With the flag, the command removes entries of the bin.
+///
+/// Earlier releases read the value as a time. No content is listed as unused at that time, so they change nothing.
 const BIN_FLAG: u64 = 1 << 62;
 
 /// Something that was deleted.
@@ -58,7 +61,7 @@ pub enum BinContent {
     Manifest {
         /// The media type it was pushed with.
         media_type: String,
-        /// Whether it is the result of a scan.
+        /// Whether it is the result of a vulnerability scan.
         is_scan: bool,
         /// The manifest that it refers to.
         subject: Option<Digest>,
@@ -70,10 +73,12 @@ pub enum BinContent {
         /// Its size in bytes.
         size: u64,
     },
-    /// The timestamp with which this member deleted a manifest that other members store, if it differs from the time of
-    /// the deletion. The timestamp must be later than the push, whose clock may have been ahead.
+    /// The timestamp that this node sent to the other members of its swarm when it deleted a manifest.
+    ///
+    /// The entry exists only if that timestamp differs from the time of the deletion. They can differ because the
+    /// timestamp must be later than that of the push, and the pushing node's clock may have been ahead.
     Stamp {
-        /// The time in the entries of those members.
+        /// The timestamp, which the other members record in their own bin entries.
         stamp_ms: u64,
     },
 }
@@ -101,7 +106,7 @@ impl DeletionTime {
 }
 
 impl Command {
-    /// Removes the entries of the bin with this digest that were made at or before `until_ms`.
+    /// Returns the command that removes the bin's entries for a digest, if they were made at or before `until_ms`.
     #[must_use]
     pub fn forget_deleted(repository: RepositoryName, digest: Digest, until_ms: u64) -> Self {
         let since_ms = BIN_FLAG | until_ms.min(BIN_FLAG - 1);
@@ -109,7 +114,8 @@ impl Command {
     }
 }
 
-/// The `until_ms` of [`Command::forget_deleted`]; `None` for the time of an ordinary `RemoveUnused`.
+/// Decodes the `until_ms` of [`Command::forget_deleted`] from the `since_ms` of a `RemoveUnused`; `None` if the flag is
+/// not set.
 pub(crate) fn forgotten_until(since_ms: u64) -> Option<u64> {
     (BIN_FLAG..2 * BIN_FLAG).contains(&since_ms).then(|| since_ms - BIN_FLAG)
 }
@@ -212,7 +218,8 @@ impl Deletion<'_> {
         self.add(tables, digest, BinContent::Blob { size: rows::decode_integer(&size)? })
     }
 
-    /// Notes the stamp of this deletion for a manifest that the repository does not have here.
+    /// Notes the timestamp of this node's own deletion of a manifest that other members store. Does nothing if the
+    /// timestamp equals the time of the deletion.
     pub(crate) fn note_stamp(
         &self,
         tables: &mut dyn TableWrite,
@@ -254,7 +261,8 @@ impl Deletion<'_> {
     }
 }
 
-/// The time of the latest deletion that concerns a manifest: that of one of its tags, its index or its subject.
+/// The time of the latest deletion that concerns a manifest, such as the deletion of one of its tags, of its index or
+/// of its subject.
 pub(crate) fn latest_deletion(
     tables: &dyn TableRead,
     repository: &RepositoryName,

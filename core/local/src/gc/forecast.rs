@@ -1,4 +1,7 @@
-//! Predicts what garbage collection will remove, and when, if nothing is used again before.
+//! Predicts what garbage collection will remove, and when, assuming that nothing is used again until then.
+//!
+//! The ledger (the metadata database) has a list of content that may be unused. A *keeper* is a tag or manifest that
+//! keeps other content from being removed, as an index keeps the manifests that it lists.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -13,7 +16,7 @@ use crate::fetch::Fetch;
 use crate::page::scan;
 use crate::settings::StorageSettings;
 
-/// Entries that are read at once.
+/// The maximum number of referrers that are read for one manifest.
 const PAGE: usize = 1_000;
 
 /// The maximum number of manifests and repositories that are checked for a blob. A blob with more of them counts as
@@ -26,7 +29,7 @@ const MINUTE_MS: u64 = 60_000;
 /// The disk space that will become free.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes by the minute when they are removed, in milliseconds since 1970.
+    /// The number of bytes that are freed in each minute. The key is the end of the minute, in milliseconds since 1970.
     pub bytes: BTreeMap<u64, u64>,
     /// The number of files.
     pub files: u64,
@@ -47,7 +50,7 @@ pub(crate) struct Removal {
 }
 
 impl Removal {
-    /// The later of two removals: content is removed with the last manifest that keeps it.
+    /// Takes the later of each of the two times, because content is removed with the last manifest that keeps it.
     fn later(self, other: Self) -> Self {
         Self { since_ms: self.since_ms.max(other.since_ms), at_ms: self.at_ms.max(other.at_ms) }
     }
@@ -75,7 +78,8 @@ impl<'a> Forecast<'a> {
         Self { view, settings, fetcher, uses, manifests: HashMap::new() }
     }
 
-    /// What will be removed from the disk, and the blobs that no repository has, whose sizes are not in the ledger.
+    /// Returns the space that will become free, and separately the blobs that no repository has. These blobs are not
+    /// counted in the space, because the ledger does not know their sizes.
     pub(crate) fn space(mut self) -> Result<(Space, Vec<OrphanBlob>), Error> {
         let mut blobs = HashSet::new();
         let mut manifests: Vec<ContentKey> = self.all_unused(ReferenceKind::Manifest)?;
@@ -123,7 +127,7 @@ impl<'a> Forecast<'a> {
         rows.map(|unused| Ok(unused.map(|unused| (unused.repository, unused.digest))?)).collect()
     }
 
-    /// When a manifest is removed.
+    /// When a manifest is removed; `None` if it stays.
     pub(crate) fn manifest(
         &mut self,
         repository: &RepositoryName,
@@ -145,7 +149,7 @@ impl<'a> Forecast<'a> {
         Ok(removal)
     }
 
-    /// When the file of a blob is removed, and its size.
+    /// When the file of a blob is removed, and its size; `None` if any repository keeps the blob.
     fn file(&mut self, digest: &Digest) -> Result<Option<(Removal, u64)>, Error> {
         let holders = self.view.blob_holders(digest, None, USERS_MAX)?;
         let mut last = None::<Removal>;
@@ -161,7 +165,7 @@ impl<'a> Forecast<'a> {
         Ok(last.map(|last| (last, size)))
     }
 
-    /// When a blob is removed from a repository.
+    /// When a blob is removed from a repository; `None` if it stays.
     fn blob(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Removal>, Error> {
         let users = self.view.referencing(repository, digest, USERS_MAX)?;
         if users.len() == USERS_MAX {
@@ -179,7 +183,8 @@ impl<'a> Forecast<'a> {
         })
     }
 
-    /// The content's own entry in the list of unused content, and when the content was last pulled.
+    /// The content's own entry in the list of unused content, and when the content was last pulled. That time is 0 for
+    /// a blob, whose pulls are not recorded.
     fn unused_entry(
         &self,
         kind: ReferenceKind,
@@ -194,8 +199,8 @@ impl<'a> Forecast<'a> {
         Ok(Some((unused, pulled_ms)))
     }
 
-    /// The removal of content that a manifest keeps until `keeper`. If the content was listed as unused later
-    /// than that manifest, its own removal counts too.
+    /// The removal of content that a manifest keeps. `keeper` is the removal of that manifest. If the content was
+    /// listed as unused later than the manifest, the later of their two removals applies.
     fn removal_with_keeper(&self, entry: Option<&(Unused, u64)>, keeper: Removal) -> Option<Removal> {
         match entry {
             Some((unused, pulled_ms)) if unused.since_ms > keeper.since_ms => {
@@ -205,6 +210,7 @@ impl<'a> Forecast<'a> {
         }
     }
 
+    /// The removal of unused content that has no keeper; `None` if the settings keep the content for ever.
     fn removal_of(&self, unused: &Unused, pulled_ms: u64) -> Option<Removal> {
         due_ms(self.settings, self.fetcher, unused, pulled_ms)
             .map(|at_ms| Removal { since_ms: unused.since_ms, at_ms })

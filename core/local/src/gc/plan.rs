@@ -1,4 +1,7 @@
 //! `gc --dry-run`: when and why manifests will be removed or kept.
+//!
+//! A retention rule says which tags of a repository are kept. The next run of garbage collection removes the other
+//! tags, which are called *expired*.
 
 use std::collections::HashMap;
 
@@ -12,7 +15,7 @@ use super::retention::{EvaluatedTag, Pruner};
 use crate::error::Error;
 use crate::settings::StorageSettings;
 
-/// The maximum number of listed tags of a manifest.
+/// The maximum number of tags that the plan lists for one manifest.
 const TAGS_MAX: usize = 100;
 
 /// What garbage collection will do with a manifest.
@@ -22,14 +25,16 @@ pub struct Planned {
     pub digest: Digest,
     /// The first hundred tags that point to it.
     pub tags: Vec<Tag>,
-    /// All its tags that retention removes at its next run, whether or not the manifest stays.
+    /// All its expired tags, whether or not the manifest stays.
     pub expired_tags: Vec<Tag>,
     /// When it will be removed if nothing changes, in milliseconds since 1970; `None` if it is kept.
     pub goes_at_ms: Option<u64>,
+    /// Why the manifest is removed or kept, in words.
     pub reason: String,
 }
 
-/// The plan for up to `limit` manifests of a repository after `after`.
+/// Plans up to `limit` manifests of a repository, starting after the digest `after`. `evaluated` is the result of the
+/// retention rule for each tag.
 pub(super) fn plan(
     pruner: &Pruner,
     repository: &RepositoryName,
@@ -64,8 +69,9 @@ struct Planner<'a> {
     view: &'a View,
     settings: &'a StorageSettings,
     repository: &'a RepositoryName,
-    /// Why each tag is kept, if a retention rule applies.
+    /// Why each tag is kept; `None` for an expired tag. A tag to which no retention rule applies has no entry.
     reasons_to_keep: HashMap<Tag, Option<&'static str>>,
+    /// The expired tags, by the manifest that they point to.
     expired: HashMap<Digest, Vec<Tag>>,
     forecast: Forecast<'a>,
     now_ms: u64,
@@ -74,7 +80,7 @@ struct Planner<'a> {
 impl Planner<'_> {
     fn plan(&mut self, digest: Digest) -> Result<Planned, Error> {
         let expired_tags = self.expired.remove(&digest).unwrap_or_default();
-        // Read the expired tags on top of the limit: a tag that is kept may come after many of them.
+        // Raise the limit by the number of expired tags, because a kept tag may come after many expired ones.
         let mut tags = self.view.tags_of(self.repository, &digest, TAGS_MAX + expired_tags.len())?;
         let (goes_at_ms, reason) = self.reason(&digest, &tags)?;
         tags.truncate(TAGS_MAX);
@@ -98,6 +104,7 @@ impl Planner<'_> {
                 "the retention rule keeps none of its tags".to_owned(),
             ));
         }
+        // The manifest has no tag, but it stays as long as an index that lists it, or as long as its subject.
         match self.view.keeper(self.repository, digest)? {
             Some(Keeper::Tag { tag, of }) => {
                 let others = self.view.tags_of(self.repository, &of, TAGS_MAX)?;
@@ -131,7 +138,7 @@ impl Planner<'_> {
         })
     }
 
-    /// When a manifest is removed after the next run has removed its tags.
+    /// The removal time of a manifest whose tags have all expired: one grace period from now.
     fn removal_ms_after_retention(&self) -> u64 {
         self.now_ms + millis(self.settings.gc_grace)
     }

@@ -1,11 +1,13 @@
-//! The latest pulls of manifests, collected in memory until the next run stores them in the ledger.
+//! The latest pulls of manifests, collected in memory until the next run of garbage collection stores them in the
+//! ledger (the metadata database).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dockless_oci::{Digest, RepositoryName};
 use parking_lot::Mutex;
 
-/// The maximum number of manifests between two runs, about 10 MB. Further pulls are recorded only in the use log.
+/// The maximum number of manifests that are remembered between two runs, about 10 MB. Further pulls are recorded only
+/// in the use log, the node's separate file of pull times.
 const PULLED_MAX: usize = 50_000;
 
 /// Manifests that were pulled since the last run.
@@ -15,6 +17,7 @@ pub(crate) struct RecentPulls(Mutex<State>);
 #[derive(Default)]
 struct State {
     manifests: BTreeMap<RepositoryName, BTreeSet<Digest>>,
+    /// The number of digests in all repositories together.
     count: usize,
 }
 

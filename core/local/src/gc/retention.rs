@@ -1,14 +1,19 @@
 //! Removes the tags that a retention rule (`keep.rs`) does not keep.
 //!
-//! A tag is removed only if no reason to keep it is left, and missing knowledge is such a reason. Three things ensure it:
+//! The node may be a member of a cluster, whose nodes share one metadata database, or of a swarm, whose nodes exchange
+//! changes. A signature tag, such as `sha256-HEX.sig`, attaches a signature to an image.
+//!
+//! A tag is removed only if there is no reason to keep it. Missing information from another member is such a reason.
+//! Three measures ensure this:
 //!
 //! 1. The rule is first evaluated with what this node knows. If that would remove a tag, the other members are asked
-//!    for their pushes and pulls, and it is evaluated again.
-//! 2. If a member has been away since some time, the rule is applied as it stood at that time.
+//!    for their pushes and pulls, and the rule is evaluated again.
+//! 2. If a member is unreachable, the rule is evaluated for the time at which that member last reported.
 //! 3. A removal names the push that was evaluated, so it does nothing to a tag that has been pushed again.
 //!
 //! Example: a rule keeps what was pulled within 7 days. A tag was last pulled on the 1st, and a member has been away
-//! since the 5th. On the 10th the tag stays: on the 5th its pull was four days old, and the member may know a later one.
+//! since the 5th. On the 10th the tag stays: on the 5th its pull was four days old, and the member may know of a later
+//! pull.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -33,11 +38,13 @@ use crate::storage::LocalStorage;
 
 pub use crate::keep::{EvaluatedTag, Keep, Retention};
 
-/// Tags that are removed concurrently, and share syncs of the journal.
+/// The number of tags that are removed concurrently, so that their removals share disk syncs.
 const AT_ONCE: usize = 64;
 
-/// How far a member of a swarm dates back the expiry of a tag, so that a push on an unreachable member wins against it.
-/// Deletions are forgotten 90 days after their date.
+/// The maximum time by which a swarm member backdates the removal of a tag.
+///
+/// Backdating lets a push on an unreachable member win against the removal. It is limited because deletions are
+/// forgotten 90 days after their date.
 const BACKDATED_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The result of pruning a repository.
@@ -88,7 +95,7 @@ impl Pruner {
         Ok(pruned)
     }
 
-    /// The tags that the rule in `other` settings would remove, and the current rule does not. The caller has fetched
+    /// The tags that the settings `other` would remove but the current settings keep. The caller must have fetched
     /// the tags of the other members.
     pub async fn further_expiring(
         &self,
@@ -122,7 +129,8 @@ impl Pruner {
         Ok(tags.filter(|evaluated| evaluated.kept.is_none()).map(|evaluated| evaluated.tag).collect())
     }
 
-    /// Whether the rule of a repository would remove a further tag that was pushed at `pushed_ms`, and not pulled. Blocks.
+    /// Whether the rule of a repository would remove `tag` if the tag were added with the push time `pushed_ms` and
+    /// never pulled. Blocks the thread.
     pub fn would_expire(
         &self,
         repository: &RepositoryName,
@@ -141,8 +149,10 @@ impl Pruner {
         Ok(tags.iter().filter(is_newer).count() >= keep.newest)
     }
 
-    /// Applies the retention rules to the repositories after `after`, which it advances, and counts the `removed` tags.
-    /// Returns whether it has reached the end.
+    /// Applies the retention rules to the repositories after the cursor `after`, and advances the cursor.
+    ///
+    /// Adds the number of removed tags to `removed`. Stops early at the monotonic time `until`. Returns whether the
+    /// last repository was reached.
     pub(super) async fn apply_retention(
         &self,
         until: Option<Duration>,
@@ -171,7 +181,7 @@ impl Pruner {
     }
 
     /// Applies the rule of a repository; returns the number of removed tags. `collected` are manifests that were just
-    /// removed from it.
+    /// removed from the repository.
     pub(super) async fn expire_tags(
         &self,
         repository: &RepositoryName,
@@ -191,7 +201,8 @@ impl Pruner {
         Ok(self.remove_tags(repository, expired_tags, report).await?.len() as u64)
     }
 
-    /// Evaluates the rule of a repository. The other members are asked only if this node alone would remove a tag.
+    /// Evaluates the rule of a repository. The other members are asked only if this node's own information would remove
+    /// a tag.
     pub(super) async fn evaluate_rule(
         &self,
         repository: &RepositoryName,
@@ -215,6 +226,7 @@ impl Pruner {
             Some(_) => inquiry.known_until_ms(&self.uses, repository).await,
             None => u64::MAX,
         };
+        // Keep all tags if a member has never reported its pulls (0), or if removals are paused.
         if known_until_ms == 0 || !self.may_expire(repository, inquiry).await {
             for evaluated in &mut tags {
                 evaluated.kept.get_or_insert(UNCONFIRMED);
@@ -226,8 +238,8 @@ impl Pruner {
         Ok(tags)
     }
 
-    /// Without a rule, only the signature tags of images that were just removed are evaluated. Other signature tags may
-    /// belong to images that are elsewhere.
+    /// For a repository without a rule, evaluates only the signature tags of the `collected` images. Other signature
+    /// tags may belong to images that are stored elsewhere.
     async fn orphaned_signatures(
         &self,
         repository: &RepositoryName,
@@ -246,12 +258,13 @@ impl Pruner {
         Ok(tags)
     }
 
-    /// Learns what other members know of a repository; returns whether that is enough to remove tags.
+    /// Fetches the other members' tags of a repository, and returns whether tags may be removed now. If not, records
+    /// the reason in `inquiry`.
     async fn may_expire(&self, repository: &RepositoryName, inquiry: &mut Inquiry) -> bool {
         let problem = if self.local.membership().is_some_and(|membership| !membership.shares_retention()) {
             "retention is paused until all members are known to have the same rules"
         } else if self.fetcher.names().refresh(repository, None).await != Freshness::Current {
-            // The deletion by an isolated member would override a newer push of the same tag.
+            // Pause, because a deletion by an isolated member would override a newer push of the same tag.
             "retention is paused while no other member answers, or their tags are still arriving"
         } else {
             return true;
@@ -272,7 +285,8 @@ impl Pruner {
         }
         for evaluated in tags {
             let (None, Some(subject)) = (evaluated.kept, signature_subject(&evaluated.tag)) else { continue };
-            // An absent cache member that was connected after the push has handed over the image, if it had it.
+            // A member that is only a cache hands pushed images over to the others. So an absent cache cannot be the
+            // only member with the image, provided that it was still connected after the push.
             let pushed_until_ms = evaluated.changed_ms + millis(self.local.settings.gc_grace);
             let away = inquiry.gather(&self.uses, repository).await.err();
             let is_handed_over =
@@ -285,6 +299,8 @@ impl Pruner {
         Ok(())
     }
 
+    /// Evaluates `keep` on a blocking thread. The pushes and pulls of all members are known until `until_ms`;
+    /// `u64::MAX` means that none are assumed to be missing.
     async fn evaluate(
         &self,
         repository: &RepositoryName,
@@ -308,14 +324,17 @@ impl Pruner {
         report: impl Fn(&[Tag]),
     ) -> Result<Vec<Tag>, Error> {
         let is_mirrored = self.fetcher.is_mirrored(repository);
+        // This node's identity in its swarm. `None` outside a swarm and for a mirror, whose tags are only copies.
         let member = if is_mirrored { None } else { self.local.view()?.member()? };
         let mut removed = Vec::new();
         let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
         for batch in expired_tags.chunks(AT_ONCE) {
-            // No lock is needed in a swarm, where the later change wins, or for a mirror, which gets no pushes.
+            // Lock out concurrent pushes of tags. No lock is needed in a swarm, where the later change wins, or for a
+            // mirror, which gets no pushes.
             let _expiring =
                 if member.is_none() && !is_mirrored { Some(self.local.expiry.write().await) } else { None };
             let tags = batch.iter().map(|expired| expired.tag.clone()).collect();
+            // In a cluster, mark the tags, so that a repeated push on another member waits for their removal.
             let mark = if is_mirrored { None } else { self.local.mark_expiring(repository, tags).await? };
             let removing = batch.iter().map(|expired| async move {
                 match member {
@@ -333,7 +352,7 @@ impl Pruner {
                         tracing::info!(%repository, tag = %expired.tag, digest = %expired.digest, "retention removed a tag");
                         removed.push(expired.tag.clone());
                     }
-                    // It was pushed again or removed meanwhile.
+                    // The tag was pushed again or removed meanwhile.
                     Err(Error::TagChanged | Error::ManifestUnknown) => {}
                     Err(error) => {
                         failure.get_or_insert(error);
@@ -349,6 +368,7 @@ impl Pruner {
             if let Some(mark) = mark {
                 self.local.unmark(mark).await?;
             }
+            // Show that the job is alive, without counting progress.
             self.job.advance(0);
         }
         Ok(removed)
@@ -369,7 +389,8 @@ impl Pruner {
         self.local.delete_tag(self.fetcher.names(), repository, tag, only_if, is_mirrored).await
     }
 
-    /// Deletes a tag as it was at `changed_ms`. Unlike a user's deletion, this overrides no later push.
+    /// Deletes a tag with a timestamp just after its last change, `changed_ms`. Unlike a user's deletion, this deletion
+    /// overrides no later push.
     async fn expire_in_swarm(
         &self,
         Member { node, accounts }: Member,

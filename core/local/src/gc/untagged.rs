@@ -1,4 +1,8 @@
-//! `prune --untagged`: removes the manifests of one repository that nothing keeps, without waiting until they are due.
+//! `prune --untagged`: removes the manifests of one repository that nothing keeps, without waiting for the usual delay
+//! of garbage collection.
+//!
+//! A manifest is kept by its tag, by an index that lists it, or by its subject. A swarm is a group of nodes that
+//! exchange changes, of which the latest wins.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,11 +34,13 @@ impl GarbageCollector {
         if !self.local.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
+        // This node's identity in its swarm. `None` outside a swarm and for a mirrored repository.
         let member = if fetcher.is_mirrored(repository) { None } else { self.local.view()?.member()? };
         let _running = self.running.lock().await;
         let mut run =
             Run::new(self, &**fetcher, Wait::None, None, self.local.runtime.job(COLLECTION_JOB)).await?;
-        // In a swarm, a member that is away may have tagged a manifest, and would erase it when it returns.
+        // Require an answer from every member, because an absent member may have pulled a manifest. In a swarm it may
+        // also have tagged the manifest, and would erase the manifest when it returns.
         if (member.is_some() || !unused_for.is_zero())
             && let Err(error) = run.inquiry.gather(&self.uses, repository).await
         {
@@ -47,7 +53,7 @@ impl GarbageCollector {
             return Err(Error::Unavailable(why.to_owned()));
         }
 
-        // List the manifests that are due.
+        // List the manifests to remove. `others` is the swarm, if other members have replicas of the repository.
         let mut others = if member.is_some() { fetcher.names().0.as_deref() } else { None };
         if let Some(names) = others
             && names.replica_holders(repository).await.is_empty()
@@ -70,7 +76,7 @@ impl GarbageCollector {
         let abandoned = view.unused_in(ReferenceKind::Blob, repository, PAGE)?;
         let mut blobs: BTreeSet<Digest> = abandoned.into_iter().map(|unused| unused.digest).collect();
         drop(view);
-        // Each round releases the platforms and signatures of what it removed.
+        // Repeat, because the platform manifests and signatures of a removed manifest become unused in turn.
         while !due.is_empty() && run.remove_untagged(fetcher, member, repository, due, &mut blobs).await? {
             run.now_ms = self.local.runtime.clock.unix_ms();
             due = run.untagged(repository, unused_for, others)?;
@@ -94,8 +100,8 @@ impl GarbageCollector {
         Ok((listed, run.done.bytes))
     }
 
-    /// Fetches from the swarm the manifests that may keep those in `due`: all manifests below a tag, and the subjects
-    /// of `due`.
+    /// Fetches from the swarm the manifests that may keep those in `due`: all manifests that are reachable from a tag,
+    /// and the subjects of `due`.
     async fn fetch_keepers(
         &self,
         fetcher: &Arc<dyn Fetch>,
@@ -125,7 +131,7 @@ impl GarbageCollector {
 
 impl Run<'_> {
     /// The manifests that no tag, index, subject or running push keeps, and that were not used for `unused_for`.
-    /// `others` is set if other members have images of the repository.
+    /// `others` is set if other members have replicas of the repository.
     fn untagged(
         &self,
         repository: &RepositoryName,
@@ -141,7 +147,8 @@ impl Run<'_> {
             let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, &digest)? else {
                 continue;
             };
-            // A pushed manifest may still get its index. In a bucket, it is part of an unfinished object.
+            // The index of a manifest that was pushed without a tag may still follow. In a repository that holds a
+            // bucket of the object storage, such a manifest is part of an unfinished object.
             let may_get_index = unused.cause == UnusedCause::Pushed
                 && (unused.since_ms > recent_from_ms || is_uploading || is_bucket(repository));
             let is_being_pushed = may_get_index || self.gc.wanted.last(repository, &digest) > recent_from_ms;
@@ -155,7 +162,8 @@ impl Run<'_> {
             if others.is_some_and(|names| !names.may_prune(repository, pusher)) {
                 continue;
             }
-            // Signatures may be kept in a repository of their own.
+            // Keep a manifest whose subject is in another repository, because signatures may have a repository of their
+            // own.
             let subject = view.facts(repository, &digest)?.and_then(|facts| facts.subject);
             let has_subject_elsewhere = match subject {
                 Some(subject) if unused.cause == UnusedCause::Pushed => {
@@ -186,7 +194,7 @@ impl Run<'_> {
             let references = view.facts(repository, digest)?.unwrap_or_default().references;
             blobs.extend(references.into_iter().map(|reference| reference.digest));
             let Some(Member { node, accounts }) = member else { continue };
-            // Dated back, so that a later push on another member wins.
+            // Backdate the deletion, so that a later push on another member wins.
             let name = Reference::Digest(digest.clone());
             let pushed_ms = view.change(repository, &name)?.map_or(0, |change| change.stamp.time_ms);
             let stamp = Stamp { time_ms: pushed_ms.max(*since_ms) + 1, node };
@@ -198,6 +206,7 @@ impl Run<'_> {
         }
         drop(view);
         let digests = due.iter().map(|unused| unused.digest.clone()).collect();
+        // Remove all entries of these manifests from the recycle bin.
         bin::forget(self.local, repository, &digests, u64::MAX).await?;
         let mut removed = 0;
         for page in due.chunks(PAGE) {

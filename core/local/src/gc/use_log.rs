@@ -1,8 +1,13 @@
 //! The times of the latest uses of manifests, in memory and in an append-only file.
 //!
-//! The ledger stores pulls too, but only once per collection, only for manifests that the node holds, and not at all on
-//! a read-only node or without a quorum. Each line of the file is `MILLISECONDS REPOSITORY DIGEST`, or `MILLISECONDS`
-//! alone: uses until then may be missing. The line `start` stands for the time at which the file is first read.
+//! The ledger (the metadata database) stores pulls too, but only once per garbage collection, only for manifests that
+//! the node holds, and not at all on a read-only node or without a quorum.
+//!
+//! A line `MILLISECONDS REPOSITORY DIGEST` in the file records a use. A line with only `MILLISECONDS` says that uses
+//! until that time may be missing. The line `start` says the same of the time at which the file is first read.
+//!
+//! After a use is recorded, further uses of that manifest are not recorded for a while. This interval is the
+//! *resolution*, and the entry *covers* the uses within it.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -21,20 +26,22 @@ use crate::settings::StorageSettings;
 
 const FILE: &str = "uses.log";
 
-/// The maximum number of entries, about 20 MB. Beyond it, the older half is replaced by one time for all manifests.
+/// The maximum number of entries, about 20 MB. Beyond it, the older half is dropped, and every manifest counts as used
+/// at the time of the newest dropped entry.
 const ENTRIES_MAX: usize = 100_000;
 
 /// The file is compacted after this many new lines.
 const APPENDED_MAX: usize = ENTRIES_MAX / 4;
 
-/// The size limit of the file: more than all entries take with the longest names.
+/// The size limit of the file. The maximum number of entries fits even with the longest repository names.
 const FILE_BYTES_MAX: usize = 128 << 20;
 
-/// The limits of the resolution: the time within which further uses of a manifest are not recorded.
+/// The shortest resolution.
 const RESOLUTION_MIN: Duration = Duration::from_millis(100);
+/// The longest resolution.
 const RESOLUTION_MAX: Duration = Duration::from_secs(3600);
 
-/// Marks a copy of a data directory as unaware of all uses before its first start. Blocks.
+/// Marks a copy of a data directory so that all uses before its first start count as unknown. Blocks the thread.
 pub fn mark_uses_unknown(disk: &dyn Disk, data: &Path) -> io::Result<()> {
     write_file_durable(disk, &data.join(FILE), b"start\n", false)
 }
@@ -51,16 +58,21 @@ pub struct UseLog {
 #[derive(Default)]
 struct Table {
     resolution_ms: u64,
-    /// The coarsest earlier resolution, and when the resolution last changed.
+    /// The longest of the earlier resolutions.
     former_resolution_ms: u64,
+    /// When the resolution last changed.
     resolution_changed_ms: u64,
     used_ms: HashMap<RepositoryName, HashMap<Digest, u64>>,
+    /// The number of entries in `used_ms`, in all repositories together.
     count: usize,
+    /// Uses until this time may be missing, so every manifest counts as used then; 0 if none are missing.
     unknown_until_ms: u64,
     is_loaded: bool,
     /// Whether the file exists and lacks only `unwritten`.
     may_append: bool,
+    /// The lines that still have to be appended to the file.
     unwritten: String,
+    /// The number of uses that were recorded since the file was last rewritten.
     appended: usize,
 }
 
@@ -73,7 +85,7 @@ impl UseLog {
         }
     }
 
-    /// Adapts the resolution to other retention rules.
+    /// Adapts the resolution to changed retention rules.
     pub(crate) fn apply_settings(&self, settings: &StorageSettings, now_ms: u64) {
         self.table.lock().set_resolution(resolution_ms(settings), now_ms);
     }
@@ -97,7 +109,7 @@ impl UseLog {
         }
     }
 
-    /// Records that uses until a time may be missing, in memory.
+    /// Records in memory that uses until `until_ms` may be missing.
     pub(super) fn mark_unknown(&self, until_ms: u64) {
         self.table.lock().mark_unknown(until_ms);
     }
@@ -108,7 +120,8 @@ impl UseLog {
         (table.unknown_until_ms, table.used_ms.get(repository).cloned().unwrap_or_default())
     }
 
-    /// The latest time at which an image may have been used, including uses that an earlier entry covers.
+    /// The latest time at which an image may have been used, including uses that an earlier entry covers; 0 if it was
+    /// never used.
     pub(super) fn last_pull(
         &self,
         view: &View,
@@ -127,7 +140,8 @@ impl UseLog {
         image: &Digest,
     ) -> Result<u64, Error> {
         let mut last_ms = self.table.lock().unknown_until_ms;
-        // A pull of an index with more entries than a walk visits is recorded for the index itself.
+        // Ignore whether the walk stopped at its limit, because a pull of such a large index is recorded for the index
+        // itself.
         let _ = view.walk_image(repository, image, ImageParts::Entries, |digest, _| {
             let logged_ms = self.table.lock().get(repository, &digest);
             let in_ledger_ms = view.pulled(repository, &digest)?;
@@ -147,8 +161,8 @@ impl UseLog {
         self.table.lock().appended >= APPENDED_MAX
     }
 
-    /// Makes the next write replace the file. A large log first drops the entries that the ledger has too, or whose
-    /// manifest the ledger lacks.
+    /// Makes the next write replace the file. If the log is large, first drops each entry whose time the ledger already
+    /// has, or whose manifest is not in the ledger.
     pub(super) fn compact(&self, view: &View) -> Result<(), Error> {
         let entries = {
             let mut table = self.table.lock();
@@ -217,7 +231,8 @@ impl Table {
         }
     }
 
-    /// The time until which an entry may stand for later uses.
+    /// The end of the interval that an entry at `at_ms` covers. The entry may have been made with an earlier
+    /// resolution.
     fn covered_until(&self, at_ms: u64) -> u64 {
         let formerly_ms = (at_ms + self.former_resolution_ms).min(self.resolution_changed_ms);
         formerly_ms.max(at_ms + self.resolution_ms)
@@ -285,7 +300,7 @@ impl Table {
         (text, false)
     }
 
-    /// Loads the lines of the file. Stops and returns false at a line that is damaged or lacks its end.
+    /// Loads the lines of the file. Stops and returns false at a line that is damaged or lacks its newline.
     fn load_text(&mut self, text: &str, now_ms: u64) -> bool {
         for line in text.split_inclusive('\n') {
             let Some(line) = line.strip_suffix('\n') else { return false };
@@ -297,9 +312,10 @@ impl Table {
     }
 
     fn load_line(&mut self, line: &str, now_ms: u64) -> Option<()> {
-        // A later time than now is kept: the clock may not have been set yet.
+        // Accept a time in the future, because the clock may not have been set yet.
         let time = |text: &str| text.parse::<i64>().ok().and_then(|time| u64::try_from(time).ok());
         match line.split(' ').collect::<Vec<_>>()[..] {
+            // `start` is not a number, and so becomes `now_ms`.
             [until] => self.mark_unknown(time(until).unwrap_or(now_ms)),
             [at, repository, digest] => {
                 self.insert(&repository.parse().ok()?, digest.parse().ok()?, time(at)?)
@@ -310,7 +326,7 @@ impl Table {
     }
 }
 
-/// The time within which further uses of a manifest are not recorded.
+/// The resolution: 1/24 of the shortest period for which the settings keep content, within the two limits.
 fn resolution_ms(settings: &StorageSettings) -> u64 {
     let periods = settings
         .retention_rules()

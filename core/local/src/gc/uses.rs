@@ -1,8 +1,11 @@
-//! Tracks the uses of images across all members, for everything that is deleted by its last use.
+//! Tracks the uses of images across all members of a swarm or cluster, for content that expires some time after its
+//! last use.
 //!
-//! A node records a use before it answers, and announces it so that it outlives the node. Before it deletes by last
-//! use, it asks all members. If a member does not answer, the node deletes only what had expired when that member last
-//! answered.
+//! A node records a use before it answers the client, and announces the use to other members so that the record
+//! outlives the node. Before a node deletes expired content, it asks all members for their uses. If a member does not
+//! answer, the node deletes only what had expired when that member last answered.
+//!
+//! A node records uses first in its use log, which is a local file, and later in the ledger (the metadata database).
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -42,7 +45,7 @@ const CLOCK_BEHIND_MAX_MS: u64 = 60_000;
 pub struct Uses {
     /// The clock of the member.
     pub now_ms: u64,
-    /// Uses until this time may be missing, so that every manifest counts as used then; 0 if none are.
+    /// Uses until this time may be missing, so that every manifest counts as used then; 0 if none are missing.
     pub unknown_until_ms: u64,
     /// Manifests with their last use.
     pub manifests: Vec<(Digest, u64)>,
@@ -54,9 +57,10 @@ pub trait UsePeers: Send + Sync {
     /// Tells other members about uses, as far as they can be reached.
     async fn announce(&self, repository: &RepositoryName, uses: &Uses);
 
-    /// Asks every member for its `uses` and passes the responses to
-    /// `merge_uses`. Members in `failed` are not asked, and those that fail now are added, so
-    /// that a collection waits for each of them only once.
+    /// Asks every member for its uses, and merges the responses into this node's use log.
+    ///
+    /// Members in `failed` are not asked. Members that fail now are added to it, so that a garbage collection waits for
+    /// each of them only once.
     ///
     /// # Errors
     /// A member is unreachable or too old to answer.
@@ -75,12 +79,12 @@ pub struct UsesUnavailable {
     pub member: String,
     /// The time until which all members have reported their uses; 0 if a member has never reported.
     pub known_until_ms: u64,
-    /// Whether all members that have not reported are caches, which hand over what is pushed to them.
+    /// Whether all members that have not reported are only caches. A cache hands pushed content over to other members.
     pub are_caches: bool,
 }
 
 impl UsesUnavailable {
-    /// A member of which no earlier report is known.
+    /// The error for a member that has never reported, as far as this node knows.
     #[must_use]
     pub fn never_reported(member: String) -> Self {
         Self { member, known_until_ms: 0, are_caches: false }
@@ -93,7 +97,7 @@ pub struct UseTracker {
     /// The times of use.
     pub log: UseLog,
     recent_pulls: RecentPulls,
-    /// The exact times of the latest uses, which the log rounds, for the order of evictions.
+    /// The exact times of the latest uses, which decide the order of evictions. The times in the log are coarser.
     pub(super) latest: Lru<Digest, u64>,
     /// The swarm and the cluster. Weak, because they own the registry.
     peers: OnceLock<Vec<Weak<dyn UsePeers>>>,
@@ -105,7 +109,9 @@ pub struct UseTracker {
 #[derive(Default)]
 pub(super) struct Inquiry {
     gathered: HashMap<RepositoryName, Result<(), UsesUnavailable>>,
+    /// The members that did not answer, and are not asked again.
     failed: HashSet<String>,
+    /// The first reason why this run keeps content that may have expired.
     pub(super) problem: Option<String>,
 }
 
@@ -132,7 +138,8 @@ impl Inquiry {
         gathered
     }
 
-    /// Like [`Inquiry::gather`]. Returns the time until which the uses of all members are known.
+    /// Like [`Inquiry::gather`]. Returns the time until which the uses of all members are known; `u64::MAX` if all
+    /// members have answered.
     pub(super) async fn known_until_ms(&mut self, uses: &UseTracker, repository: &RepositoryName) -> u64 {
         match self.gather(uses, repository).await {
             Ok(()) => u64::MAX,
@@ -191,6 +198,7 @@ impl UseTracker {
     /// Adds the uses that another member has seen.
     pub async fn merge(self: &Arc<Self>, repository: &RepositoryName, mut uses: Uses) -> Result<(), Error> {
         let now_ms = self.local.runtime.clock.unix_ms();
+        // If the member's clock is far behind, move its times forward by the difference.
         let behind_ms = now_ms.saturating_sub(uses.now_ms);
         let behind_ms = if behind_ms > CLOCK_BEHIND_MAX_MS { behind_ms } else { 0 };
         for (_, at_ms) in &mut uses.manifests {
@@ -201,7 +209,7 @@ impl UseTracker {
         self.synchronize().await
     }
 
-    /// Records that earlier uses are unknown, so that nothing expires for lack of them.
+    /// Records that earlier uses are unknown, so that nothing expires merely because its uses were lost.
     pub async fn note_lost(self: &Arc<Self>) -> Result<(), Error> {
         self.log.mark_unknown(self.local.runtime.clock.unix_ms());
         self.synchronize().await
@@ -218,6 +226,7 @@ impl UseTracker {
         self.recent_pulls.note(repository, digest);
         let now_ms = self.local.runtime.clock.unix_ms();
         self.latest.insert(digest.clone(), now_ms);
+        // Reads of objects in the object storage are not logged, because retention rules never remove objects.
         let is_object = matches!(reference, Reference::Tag(tag) if is_object_tag(tag));
         if is_object || !self.log.note(repository, digest, now_ms) {
             return;

@@ -1,4 +1,7 @@
 //! Content that unfinished pushes rely on: blobs and manifests for which the registry told a client that they exist.
+//!
+//! The registry keeps one entry for each such blob or manifest, with the time of the last request. Garbage collection
+//! does not remove content that has a recent entry.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -7,11 +10,12 @@ use std::ops::RangeInclusive;
 use dockless_oci::{Digest, RepositoryName};
 use parking_lot::Mutex;
 
-/// The maximum number of entries, about 20 MB. Beyond it, the older half is replaced by one time for all content.
+/// The maximum number of entries, about 20 MB. Beyond it, the older half is dropped, and all content counts as
+/// requested at the time of the newest dropped entry.
 const WANTED_MAX: usize = 500_000;
 
-/// The number of removal requests of other members that are remembered. Each member removes one page of entries at a
-/// time.
+/// The number of sets in `State::released`. Another cluster member asks before it removes a batch of content, and each
+/// member removes only one batch at a time.
 const RELEASED_MAX: usize = 32;
 
 /// The hashes of a repository and of a digest.
@@ -26,10 +30,11 @@ struct State {
     asked_ms: BTreeMap<Key, u64>,
     /// The time of the newest entry that was dropped.
     dropped_ms: u64,
-    /// By repository, the time at which its dropped entries were renewed.
+    /// When a push last extended the protection of a repository's dropped entries, by the hash of the repository.
     renewed_ms: HashMap<u64, u64>,
+    /// The content that this node is removing now.
     removing: HashSet<Key>,
-    /// What other members were last told that they may remove.
+    /// The content that other members were recently allowed to remove: one set for each request, the newest first.
     released: VecDeque<HashSet<Key>>,
 }
 
@@ -68,8 +73,8 @@ impl Wanted {
         self.0.lock().asked_ms.remove(&key(repository, digest));
     }
 
-    /// Notes that a manifest with these references was pushed. If the same push asked for other content too, the push
-    /// is not finished, and everything stays protected.
+    /// Notes that `manifest` was pushed with the references `used`, and removes their entries. If the repository has
+    /// entries for other content too, the push is not finished, and everything stays protected.
     pub fn used(&self, repository: &RepositoryName, used: &[Digest], manifest: &Digest) {
         let keys = keys_of(repository);
         if self.0.lock().asked_ms.range(keys.clone()).next().is_none() {
@@ -94,12 +99,13 @@ impl Wanted {
         {
             *at_ms = now_ms;
         }
+        // `max(1)`, because the time 0 means that no entry was dropped.
         if state.last_dropped_ms(hash(repository)) >= since_ms.max(1) {
             state.renewed_ms.insert(hash(repository), now_ms);
         }
     }
 
-    /// When a push may last have asked for this content.
+    /// The latest time at which a push may have asked for this content, counting dropped entries; 0 if none has asked.
     pub fn last(&self, repository: &RepositoryName, digest: &Digest) -> u64 {
         self.0.lock().last(key(repository, digest))
     }
@@ -109,11 +115,12 @@ impl Wanted {
         self.0.lock().asked_ms.get(&key(repository, digest)).copied()
     }
 
-    /// Begins to remove something, unless a push asked for it after `until_ms`. From now on pushes are told that it
-    /// does not exist.
+    /// Begins to remove content, unless a push asked for it after `until_ms`. Returns whether the removal has begun.
+    /// During the removal, pushes are told that the content does not exist.
     ///
-    /// Dropped entries count only if they are newer than `paused_ms`, the last request of a push that is over. They
-    /// protect all content, so with a whole grace period a busy registry would never remove anything.
+    /// Dropped entries count only if they are newer than `paused_ms`. A push without a request since that time is
+    /// considered over. Dropped entries protect all content, so a busy registry would never remove anything if they
+    /// counted for the whole grace period.
     pub(super) fn begin_removal(
         &self,
         repository: &RepositoryName,
@@ -132,8 +139,8 @@ impl Wanted {
         is_free
     }
 
-    /// Keeps in `content` what `is_wanted` accepts, given when a push last asked for it. Another member may remove the
-    /// rest from now on.
+    /// Reduces `content` to the items that `is_wanted` accepts, and records that another member may remove the rest.
+    /// `is_wanted` gets the time at which a push last asked for the item.
     pub(super) fn keep_or_release(
         &self,
         content: &mut Vec<(RepositoryName, Digest)>,

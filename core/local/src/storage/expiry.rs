@@ -1,11 +1,11 @@
-//! Keeps retention on one member of a cluster from removing a tag that is being pushed again on another.
+//! Keeps a retention rule on one member of a cluster from removing a tag that is being pushed again on another member.
 //!
-//! Retention marks tags in the ledger, checks their times again, and only then deletes them. A push that precedes the
-//! mark in the log is seen by that check. A push that follows the mark waits until the mark is gone, and sets the tag
-//! again if necessary, before it is acknowledged.
+//! Retention marks tags in the ledger (the replicated metadata database), checks their push times again, and only then
+//! deletes them. A push that precedes the mark in the ledger's log is seen by that check. A push that follows the mark
+//! waits until the mark is gone, and sets the tag again if necessary, before it is acknowledged.
 //!
-//! A command that deletes a tag by its time would be simpler. But earlier releases keep the old time at a repeated
-//! push, so members that once ran them would decide differently.
+//! A command that deletes a tag only if its push time is unchanged would be simpler. But earlier releases keep the old
+//! time when a tag is pushed again, so members that once ran such a release would apply the command differently.
 
 use std::time::Duration;
 
@@ -23,11 +23,12 @@ const MARKED_FOR_MS: u64 = 120_000;
 /// The number of marks of a repository that are read. Each member has at most a few.
 const MARKS_MAX: usize = 100;
 
-/// How long a push waits for a mark to go, and how often it looks.
+/// How long a push waits for a mark to be removed.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The polling interval during that wait.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// The value of a row below `expiring/`.
+/// The value of a row `expiring/REPOSITORY:RANDOM`. The mark is valid until `until_ms`.
 #[derive(Serialize, Deserialize)]
 struct Mark {
     version: u32,
@@ -40,8 +41,8 @@ fn prefix(repository: &RepositoryName) -> String {
 }
 
 impl LocalStorage {
-    /// Marks tags that retention is about to remove. Returns the row for [`LocalStorage::unmark`]; `None` outside a
-    /// cluster.
+    /// Marks tags that retention is about to remove. Returns the key and value of the mark for
+    /// [`LocalStorage::unmark`]; `None` outside a cluster or on a full disk.
     pub(crate) async fn mark_expiring(
         &self,
         repository: &RepositoryName,
@@ -69,7 +70,7 @@ impl LocalStorage {
         Ok(Some((key, value)))
     }
 
-    /// Removes a mark, once the outcome of all its deletions is known.
+    /// Removes a mark. Call this only when the outcome of all deletions of its tags is known.
     pub(crate) async fn unmark(&self, (key, value): (String, String)) -> Result<(), Error> {
         let changes = vec![AccountChange { key, before: Some(value), after: None }];
         match self.submit(Command::ChangeAccounts { changes }).await {
@@ -88,8 +89,8 @@ impl LocalStorage {
         }
     }
 
-    /// In a cluster, the `tags` that already point to `digest`, and so are pushed again. For
-    /// [`LocalStorage::outlast_expiry`].
+    /// In a cluster, the `tags` that already point to `digest`, so that pushing them is a repeated push. Pass the
+    /// result to [`LocalStorage::outlast_expiry`].
     pub fn repeated_tags(
         &self,
         repository: &RepositoryName,
@@ -107,7 +108,8 @@ impl LocalStorage {
         Ok(repeated)
     }
 
-    /// After a repeated push, waits until no member is removing its tags, and restores the tags that were removed.
+    /// After a repeated push, waits until no member is removing the pushed tags, and restores the tags that were
+    /// removed.
     pub async fn outlast_expiry(
         &self,
         repository: &RepositoryName,
@@ -147,6 +149,6 @@ impl LocalStorage {
 
 /// Knows which tags were copied here without their push time.
 pub trait GuessedTimes: Send + Sync {
-    /// Whether this image of a tag has, or had, a guessed time.
+    /// Whether the time at which `tag` was set to `digest` is, or once was, only a guess.
     fn is_guessed(&self, repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Result<bool, Error>;
 }

@@ -1,7 +1,8 @@
 //! Decides whether layers are indexed in the background, so that images can start before they are downloaded (lazily).
 //!
-//! An index costs several times as much as the layer's push, and most registries never start an image lazily. So by
-//! default, indexing waits until some member has had a mount or a snapshotter.
+//! An index allows random access to a layer. Building it costs several times as much as the layer's push, and most
+//! registries never start an image lazily. So by default, indexing waits until there is demand: some node has mounted
+//! an image or has run a containerd snapshotter.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,28 +13,31 @@ use tokio::sync::Notify;
 use crate::error::Error;
 use crate::storage::LocalStorage;
 
-/// The ledger row that records the demand for all members, and across restarts.
+/// The row of the ledger (the metadata database) that records the demand for all nodes, and across restarts.
 const ROW: &str = RowKind::LazyStart.prefix();
 const VALUE: &str = r#"{"version":1}"#;
 
-/// The pause after a failure, as without a quorum.
+/// The pause before a failed write of the row is retried. A write fails, for example, while the cluster has no quorum.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// What this node knows about lazy starts in its registry.
 #[derive(Default)]
 pub struct IndexDemand {
+    /// Whether there is demand for indexes.
     exists: AtomicBool,
+    /// Wakes the task that writes the row.
     noted: Notify,
 }
 
 impl IndexDemand {
-    /// Notes that images are started lazily, here or behind this node.
+    /// Notes that images are started lazily, on this node or on a node that pulls from it.
     pub fn note(&self) {
         self.exists.store(true, Ordering::Relaxed);
         self.noted.notify_one();
     }
 
-    /// Whether layers are indexed before a reader asks.
+    /// Whether layers are indexed before a reader asks for an index. The setting `index.background` decides if it is
+    /// set; otherwise the demand decides.
     pub fn is_met_in_background(&self, local: &LocalStorage) -> bool {
         local.settings().index.background.unwrap_or_else(|| {
             if !self.exists.load(Ordering::Relaxed) && is_stored(local).unwrap_or(false) {

@@ -1,14 +1,17 @@
 //! Remembers which blobs entered the registry at this node. This node builds or fetches their indexes, and the other
 //! members ask it for them.
+//!
+//! An index allows random access to a layer. A *member* is a node of the same registry, and a *duty* is this node's
+//! task to provide the index of a blob.
 
 use dockless_oci::Digest;
 use dockless_runtime::Lru;
 
-/// Enough for the blobs that arrive until an image is complete. Without an entry, each node that stores the blob builds
-/// the index.
+/// The maximum number of entries: enough for the blobs that arrive until an image is complete. If a blob's entry is
+/// lost, each node that stores the blob builds the index itself.
 const REMEMBERED_MAX: usize = 4_096;
 
-/// How this node gets the index of a layer that came from no member.
+/// How this node gets the index of a layer that did not come from another member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum IndexDuty {
     /// It builds the index.
@@ -27,7 +30,8 @@ impl Default for IndexDuties {
 }
 
 impl IndexDuties {
-    /// This node builds the index: the blob was pushed here, or came as a delta, which is smaller than an index.
+    /// Records that this node builds the index of a blob. Either the blob was pushed here, or it came as a delta
+    /// against another blob, and fetching the index would transfer more than the delta did.
     pub fn build_here(&self, blob: &Digest) {
         self.0.insert(blob.clone(), IndexDuty::Build);
     }

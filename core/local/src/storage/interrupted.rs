@@ -13,10 +13,10 @@ use dockless_store::{BlobStore, StoreError, UploadId, UploadStatus};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 
-/// The prefix of such an upload's subject, the field that otherwise names the user. The digest follows.
+/// The `subject` of an upload normally names the user. For a download, it is this prefix followed by the blob's digest.
 const SUBJECT_PREFIX: &str = "download of ";
 
-/// Fewer bytes are not worth keeping.
+/// A download that has received fewer bytes than this is not worth keeping.
 const BYTES_MIN: u64 = 256 << 10;
 
 /// The maximum number of kept uploads, each of which counts towards `uploads.open_max`. Beyond it, the smallest is
@@ -28,14 +28,14 @@ pub(crate) const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
 type Key = (RepositoryName, Digest);
 
-/// The uploads that no download is writing.
+/// The uploads of interrupted downloads, while they wait to be continued.
 pub struct InterruptedDownloads {
     blobs: Arc<dyn BlobStore>,
     /// Read from the store before the first download begins.
     kept: OnceCell<Mutex<HashMap<Key, UploadStatus>>>,
 }
 
-/// The subject for the upload of a download that can be continued.
+/// The `subject` that marks an upload as the resumable download of `digest`.
 pub fn download_subject(digest: &Digest) -> String {
     format!("{SUBJECT_PREFIX}{digest}")
 }
@@ -66,12 +66,13 @@ impl InterruptedDownloads {
         self.kept.get_or_init(read).await.lock()
     }
 
-    /// Hands over the upload with the beginning of a blob. The caller must [keep](Self::keep) or delete it.
+    /// Removes and returns the upload that holds the first part of a blob. The caller must [keep](Self::keep) or delete
+    /// the upload.
     pub async fn take(&self, repository: &RepositoryName, digest: &Digest) -> Option<UploadId> {
         self.kept().await.remove(&(repository.clone(), digest.clone())).map(|upload| upload.id)
     }
 
-    /// Invalidates the earlier writers of an upload, and returns its status, whose length they can no longer change.
+    /// Invalidates the earlier writers of an upload, so that its length is stable, and returns its status.
     pub async fn settle(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
         self.blobs.append(id, None).await?.close().await?;
         self.blobs.upload(id).await
@@ -83,6 +84,7 @@ impl InterruptedDownloads {
         let Some((digest, upload)) = upload.and_then(|upload| Some((digest_of(&upload)?, upload))) else {
             return self.delete(id).await;
         };
+        // The upload to delete: an older one of the same blob, or else the smallest one if there are too many.
         let surplus = {
             let mut kept = self.kept().await;
             let replaced = kept.insert((upload.repository.clone(), digest), upload);

@@ -21,14 +21,16 @@ const UPLOADS: Resource = Resource::new(
 /// sooner.
 const ABANDONED_AFTER_MS: u64 = 15_000;
 
-/// What the store does not know about uploads.
+/// The state of uploads that the blob store does not track: their clients and their running requests.
 pub(crate) struct OpenUploads {
+    /// The slots for open uploads, which are shared among the clients.
     pub(crate) pool: Arc<Pool>,
     /// The number of running requests for each upload.
     requests: Arc<Mutex<HashMap<UploadId, usize>>>,
     /// The client that began each upload since the node started. The store has only the names of users.
     consumers: Mutex<HashMap<UploadId, Consumer>>,
     clock: Arc<dyn Clock>,
+    /// When the node started, in milliseconds since 1970.
     started_ms: u64,
 }
 
@@ -56,7 +58,8 @@ impl OpenUploads {
         }
     }
 
-    /// Whether an upload belongs to a client, and not to one of the node's own downloads.
+    /// Whether an upload belongs to a client, and not to one of the node's own downloads, which are stored as uploads
+    /// too.
     pub(crate) fn is_of_client(&self, upload: &UploadStatus) -> bool {
         self.consumers.lock().contains_key(&upload.id)
             || (upload.begun_ms < self.started_ms && interrupted::digest_of(upload).is_none())
@@ -71,12 +74,13 @@ impl OpenUploads {
         RunningRequest { requests: self.requests.clone(), id: id.clone() }
     }
 
-    /// Reduces the store's list of all uploads to the caller's. Returns the numbers of both.
+    /// Reduces `uploads`, the store's sorted list of all uploads, to those of the caller. Returns the number of the
+    /// caller's uploads and the number of all uploads.
     pub(crate) fn keep_own(&self, uploads: &mut Vec<UploadStatus>, caller: &Caller) -> InUse {
         let mut consumers = self.consumers.lock();
         let all = uploads.len();
         let consumer = caller.consumer();
-        // Forget the clients of uploads that have ended, once they clearly outnumber the open ones.
+        // Forget the clients of uploads that have ended, once those uploads clearly outnumber the open ones.
         if consumers.len() > 2 * all + 64 {
             consumers.retain(|id, _| uploads.binary_search_by(|upload| upload.id.cmp(id)).is_ok());
         }

@@ -1,7 +1,7 @@
-//! The files of layers that were just pushed into a bucket.
+//! The local files of layers that were just pushed to a node that stores its blobs in an S3 bucket.
 //!
-//! The files stay open until the layers are indexed, so that indexing need not download them again. The files have no
-//! names, so a crash leaves nothing.
+//! The files stay open until the layers are indexed for random access, so that indexing need not download the layers
+//! from the bucket. The files are already unlinked, so a crash leaves nothing behind.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,13 +15,14 @@ use parking_lot::Mutex;
 /// The maximum number of open files, each of which takes a file descriptor. Beyond it, the oldest is closed.
 const FILES_MAX: usize = 128;
 
-/// How long a file waits for the manifest of its image: the push of a large image.
+/// How long a file is kept open. Indexing begins only when the image's manifest arrives, so this time must cover the
+/// push of a large image.
 const KEPT_FOR: Duration = Duration::from_secs(30 * 60);
 
 struct PushedFile {
     digest: Digest,
     blob: Blob,
-    /// On the monotonic clock.
+    /// When the file was added, on the monotonic clock.
     at: Duration,
 }
 
@@ -76,7 +77,8 @@ impl Evictable for PushedFiles {
         let entry = |file: &PushedFile| {
             let this = self.clone();
             let digest = file.digest.clone();
-            // Evicted before all other caches, because a file saves only one download.
+            // Give 0 as the time of last use, so that these files are evicted before all other caches. A file saves
+            // only one download.
             CacheEntry::new(0, file.blob.size, async move { this.close(&digest) })
         };
         self.files.lock().iter().map(entry).collect()

@@ -1,4 +1,7 @@
 //! Reads manifests and blobs of this node, through the cache.
+//!
+//! The ledger (the metadata database) holds the manifests, and records which repository has which blob. The blob store
+//! holds the bytes of blobs, on a disk or in an S3 bucket that the members of a cluster share.
 
 use bytes::{Bytes, BytesMut};
 use dockless_meta::view::View;
@@ -12,7 +15,8 @@ use crate::cache::ITEM_BYTES_MAX;
 use crate::content::{BlobBody, BlobContent, Manifest, ManifestHead, Origin};
 use crate::error::Error;
 
-/// Up to this many references are looked up without another thread: 1,000 take about a millisecond.
+/// Up to this many references are looked up without moving to a blocking thread. 1,000 lookups take about a
+/// millisecond.
 const INLINE_MAX: usize = 1_000;
 
 impl LocalStorage {
@@ -69,9 +73,10 @@ impl LocalStorage {
         Ok((BlobContent { size, body }, Origin::Store))
     }
 
-    /// Opens a blob that the ledger has, and notes it if the store has lost it.
+    /// Opens a blob that the ledger has, and records the blob as missing if the store has lost it.
     async fn open_linked(&self, digest: &Digest, size: u64) -> Result<Blob, Error> {
-        // Read first, so that a blob that is stored during the lookup does not count as lost.
+        // Read the sharing state before opening, so that a blob that is stored during the lookup does not count as
+        // lost.
         let sharing = self.blobs.sharing(digest);
         match self.blobs.open(digest).await {
             Ok(Some(blob)) if blob.size == size => {
@@ -90,8 +95,8 @@ impl LocalStorage {
         }
     }
 
-    /// As [`LocalStorage::blob_size`], but checks that a shared bucket has the object. Members do not tell each other
-    /// about a lost object.
+    /// As [`LocalStorage::blob_size`], but checks that a shared bucket really has the blob, because members do not tell
+    /// each other about lost blobs.
     pub async fn confirmed_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64, Error> {
         let size = self.blob_size(repository, digest)?;
         if self.blobs.sharing(digest) != Sharing::Own {
@@ -151,6 +156,7 @@ impl LocalStorage {
         let mut bytes = BytesMut::with_capacity(size);
         while bytes.len() < size {
             let offset = bytes.len() as u64;
+            // Try first to read without waiting.
             let read = match blob.try_read(offset, size - bytes.len()) {
                 Some(read) => read,
                 None => blob.read(offset, size - bytes.len()).await,
@@ -169,8 +175,8 @@ impl LocalStorage {
         Ok(bytes)
     }
 
-    /// References that the repository does not have, in the order of the manifest, without those that are stored
-    /// elsewhere by design.
+    /// The references of a manifest that the repository does not have, in the manifest's order. Foreign layers are left
+    /// out, because they are stored elsewhere by design.
     pub async fn missing_references(
         &self,
         repository: &RepositoryName,

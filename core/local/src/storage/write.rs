@@ -1,4 +1,8 @@
 //! Stores blobs and manifests on this node in an order that survives crashes, and enforces immutable tags.
+//!
+//! A blob is stored in three steps. `ExpectBlob` announces it to the ledger (the metadata database), so that a crash
+//! leaves no unknown file. Then the blob store publishes the file. Finally `LinkBlob` *links* the blob, which adds it
+//! to a repository.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,8 +23,8 @@ use crate::statistics::Content;
 /// if the repository has immutable tags.
 const TAGS_CHECKED_MAX: usize = 10_000;
 
-/// A manifest, and the indexes that list it directly or through other indexes. A tag on any of them needs the manifest.
-/// The search ends at [`TAGS_CHECKED_MAX`] indexes.
+/// Returns a manifest and the indexes that list it directly or through other indexes. A tag on any of them needs the
+/// manifest. The search ends at [`TAGS_CHECKED_MAX`] indexes.
 pub fn with_its_indexes(
     view: &View,
     repository: &RepositoryName,
@@ -45,7 +49,7 @@ impl LocalStorage {
     /// Turns an upload into a durable blob and links it to a repository; returns the size. Runs to its end even if the
     /// client disconnects, so that garbage collection never sees an intermediate state.
     ///
-    /// [`Error::DigestInvalid`] if the bytes have another digest; the caller then deletes the upload.
+    /// Fails with [`Error::DigestInvalid`] if the bytes have another digest; the caller then deletes the upload.
     pub async fn store_upload(
         self: &Arc<Self>,
         id: &UploadId,
@@ -65,7 +69,8 @@ impl LocalStorage {
             let is_indexed = repository.as_ref().is_some_and(|name| !is_bucket(name))
                 && !this.blobs.is_on_disk()
                 && this.index_demand.is_met_in_background(&this);
-            // Without the file, the layer is read from the bucket.
+            // If the layer goes to an S3 bucket and will be indexed for random access, keep its local file open.
+            // Without that file, indexing downloads the layer from the bucket.
             let file = if is_indexed { this.blobs.open_upload(&id).await.ok().flatten() } else { None };
             this.blobs.publish(&id, &digest).await?;
             if let Some(file) = file {
@@ -81,7 +86,7 @@ impl LocalStorage {
     }
 
     /// Turns a verified file into a durable blob and links it to a repository. Returns `false` if the store cannot take the
-    /// file. Otherwise as [`LocalStorage::store_upload`].
+    /// file. In other respects like [`LocalStorage::store_upload`].
     pub async fn store_file(
         self: &Arc<Self>,
         digest: &Digest,
@@ -107,8 +112,10 @@ impl LocalStorage {
         self.detached("blob", work).await
     }
 
-    /// Writes lost files of small blobs again from the cache in memory. The cache serves their pulls, so nothing else
-    /// would notice the loss, and clients would not upload them.
+    /// Restores the lost files of small blobs from the in-memory cache.
+    ///
+    /// The cache serves the pulls of these blobs, so nothing else would notice the loss, and clients would not upload
+    /// the blobs again.
     pub async fn restore_lost(&self, digests: &[Digest]) -> Result<(), Error> {
         for digest in digests {
             let Some(bytes) = self.cache.get(digest) else { continue };
@@ -178,6 +185,8 @@ impl LocalStorage {
 
     /// Whether an immutable tag points to the manifest, or to an index that lists it. A mirror has no immutable tags:
     /// its upstream registry decides about tags.
+    ///
+    /// Also returns true if there are too many tags or indexes to check.
     pub fn has_immutable_tag(
         &self,
         view: &View,
@@ -198,7 +207,7 @@ impl LocalStorage {
         Ok(false)
     }
 
-    /// Deletes a tag, and tells the other members.
+    /// Deletes a tag, and tells the other nodes through `names`.
     pub async fn delete_tag(
         &self,
         names: &NameSync,

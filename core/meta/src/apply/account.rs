@@ -1,4 +1,4 @@
-//! Applies changes to the rows of the accounts table.
+//! Applies changes to the accounts table, whose key-value rows hold users, tokens and other shared state.
 
 use super::Outcome;
 use crate::account::AccountChange;
@@ -6,7 +6,8 @@ use crate::command::Rejection;
 use crate::rows::revision;
 use crate::tables::{Table, TableError, TableWrite};
 
-/// Applies all changes, or none if any row differs from its expected value.
+/// Applies all changes, or none if any row differs from its expected value. `index` is the sequence number of the
+/// command.
 pub(super) fn change(
     tables: &mut dyn TableWrite,
     index: u64,
@@ -25,6 +26,7 @@ pub(super) fn change(
         }
     }
     if !changes.is_empty() {
+        // Record this command as the latest one that changed these kinds of rows, so that readers know when to reload.
         revision::note_changes(tables, index, changes.iter().map(|change| change.key.as_str()))?;
     }
     Ok(Ok(Vec::new()))

@@ -1,4 +1,8 @@
 //! Commands on blobs. A link records that a repository has a blob; an orphan is a blob file without any link.
+//!
+//! The table `Links` is keyed by repository, and `Holders` has the same links keyed by blob. `Blobs` has the size of
+//! each linked blob. Garbage collection removes the links that are listed in `Unused` after a grace period, and deletes
+//! the files of orphans.
 
 use dockless_oci::digest::Digest;
 use dockless_oci::manifest::ReferenceKind;
@@ -13,7 +17,8 @@ use crate::event::Event;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};
 
-/// Lists a blob that is being uploaded as an orphan, unless a repository links it.
+/// Announces the upload of a blob. Unless a repository links the blob, it is listed as an orphan, so that its file is
+/// deleted if no link follows.
 pub(super) fn expect(
     tables: &mut dyn TableWrite,
     digest: &Digest,
@@ -89,6 +94,7 @@ pub(super) fn delete(
     time_ms: u64,
 ) -> Result<Outcome, TableError> {
     if rows::referenced_by(tables, repository, digest)?.is_none() {
+        // Record the blob in the recycle bin, so that the deletion can be undone.
         Deletion { repository, time: DeletionTime::own(time_ms) }.note_blob(tables, digest)?;
     }
     unlink(tables, repository, digest, time_ms)
@@ -164,7 +170,8 @@ pub(super) fn insert(
     Ok(())
 }
 
-/// Lists a blob as an orphan, or updates its time.
+/// Lists a blob as an orphan, or updates its time. `expected` is true if an upload has announced the file, and false if
+/// the last link was removed.
 pub(super) fn add_orphan(
     tables: &mut dyn TableWrite,
     counts: &mut Counts,

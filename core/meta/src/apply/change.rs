@@ -1,6 +1,9 @@
 //! Stamps this node's changes, and merges the changes of other nodes of a swarm.
 //!
 //! A name is a tag or a manifest digest in a repository. A stamp is the time and the node of a change; the latest wins.
+//!
+//! A swarm is a group of nodes that exchange such changes. The table `Changes` has one row with the latest change of
+//! each name. Its `target` is the manifest that the name points to. A row without a target is a deletion (a tombstone).
 
 use dockless_oci::Reference;
 use dockless_oci::digest::Digest;
@@ -18,10 +21,11 @@ use crate::rows::change::{self as row, ChangeRow};
 use crate::rows::{self, key, meta};
 use crate::tables::{Row, Table, TableError, TableRead, TableWrite};
 
-/// The number of changes that one `ForgetDeletions` looks at, which takes some milliseconds.
+/// The number of changes that one `ForgetDeletions` looks at, so that the command takes only a few milliseconds.
 const FORGET_PAGE_ROWS: usize = 1_000;
 
-/// A placeholder for this node's id in the rows of names that it had before it joined its swarm. Not a valid key.
+/// A placeholder for this node's id in the rows of names from before the node joined its swarm. Real ids are public
+/// keys, and this value is not a valid key.
 pub(crate) const ALONE: NodeId = NodeId([0; 32]);
 
 /// This node's identity in its swarm, which goes into its stamps; `None` outside a swarm.
@@ -42,8 +46,8 @@ pub(super) fn set_member(
     Ok(Ok(Vec::new()))
 }
 
-/// Stores a stamp for each name that a command of this node changed. Setting a tag to the manifest that it points to
-/// already counts as a change, because it is the latest wish of a user.
+/// Stores a stamp for each name that a command of this node changed. Setting a tag counts as a change even if the tag
+/// already points to that manifest, because it is a user's latest intent.
 pub(super) fn stamp(
     tables: &mut dyn TableWrite,
     time_ms: u64,
@@ -134,7 +138,9 @@ pub(super) fn merge(
     Ok(Ok(events))
 }
 
-/// Marks an image as released if the push of its tag arrives after the tag's deletion, as the right order would have.
+/// Handles a tag's push that arrives after the tag's deletion.
+///
+/// Lists the image as `Released` (unused because its tag was deleted), as if the two changes had arrived in order.
 /// Otherwise the image would count as pushed without a tag, and stay much longer.
 fn release_if_untagged(
     tables: &mut dyn TableWrite,
@@ -182,7 +188,7 @@ pub(crate) fn is_deletion_before(row: &Row, before_ms: u64) -> Result<bool, Tabl
     Ok(change.target.is_none() && change.stamp.time_ms < before_ms)
 }
 
-/// Forgets the push of a manifest that was removed as unused. A deletion is kept.
+/// Forgets the push of a manifest that was removed as unused. A tombstone is kept.
 pub(super) fn forget_manifest(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -205,7 +211,8 @@ pub(super) fn is_deleted(
     Ok(change.is_some_and(|change| change.target.is_none()))
 }
 
-/// When a name was last changed; `None` if it is unknown. The time is 0 for a name without a row.
+/// When a name was last changed; `None` if the name is unknown. The time is 0 for a name that exists but has no row in
+/// `Changes`.
 fn newest_stamp(
     tables: &dyn TableRead,
     repository: &RepositoryName,
@@ -258,7 +265,8 @@ pub(crate) fn put(
     tables.put(Table::Changes, &key::of_name(repository, name), &row.encode())
 }
 
-/// What a tag points to and since when. The time is 0 if it has no row.
+/// The latest change of a tag. For a tag that exists but has no row in `Changes`, returns a change by `member` at time
+/// 0.
 pub(crate) fn of_tag(
     tables: &dyn TableRead,
     repository: &RepositoryName,

@@ -1,4 +1,4 @@
-//! Updates the counts of a repository and of the whole ledger.
+//! Updates the counts of a repository and of the whole ledger (the metadata database).
 
 use dockless_oci::name::RepositoryName;
 
@@ -6,7 +6,7 @@ use crate::answer::{Totals, Usage};
 use crate::rows::meta;
 use crate::tables::{Table, TableError, TableWrite};
 
-/// The changes of one command to the counts, written once at its end.
+/// The amounts by which one command changes the counts. They are written once, at the end of the command.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub(super) manifests: i64,
@@ -16,6 +16,7 @@ pub(super) struct Counts {
     /// The `distinct_` counts include content once, however many repositories have it.
     pub(super) distinct_blobs: i64,
     pub(super) distinct_bytes: i64,
+    /// Orphans are blobs that no repository has, but whose files may still exist.
     pub(super) orphans: i64,
 }
 
@@ -79,7 +80,8 @@ impl Counts {
 }
 
 impl Usage {
-    /// Whether the repository holds nothing. Ignores the bytes, because a repository may hold only empty blobs.
+    /// Whether the repository holds nothing. Does not test `bytes`, which is also 0 for a repository that holds only
+    /// empty blobs.
     const fn is_empty(&self) -> bool {
         self.manifests == 0 && self.tags == 0 && self.blobs == 0
     }

@@ -1,4 +1,5 @@
-//! Restores the entries of a snapshot, with the rows that are derived from them.
+//! Loads a snapshot of the metadata database into its tables. Each function restores one kind of snapshot entry,
+//! together with the index rows and counts that are derived from it.
 
 use dockless_oci::Reference;
 use dockless_oci::digest::Digest;
@@ -13,8 +14,8 @@ use crate::rows::change::{ChangeRow, encode_member};
 use crate::rows::{self, ManifestRow, key, meta};
 use crate::tables::{Table, TableError, TableWrite};
 
-/// Restores the bytes of a manifest. In a snapshot, they precede the entries of the repositories that have the
-/// manifest.
+/// Restores the bytes of a manifest. In a snapshot, the bytes come before the entries that add the manifest to
+/// repositories.
 pub(crate) fn content(tables: &mut dyn TableWrite, digest: &Digest, bytes: &[u8]) -> Result<(), TableError> {
     tables.put(Table::Contents, &key::of_digest(digest), bytes)
 }
@@ -32,6 +33,7 @@ pub(crate) fn manifest(
     counts.store(tables, Some(repository))
 }
 
+/// Restores a tag. `time_ms` is when the tag was set, if known.
 pub(crate) fn tag(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -40,7 +42,7 @@ pub(crate) fn tag(
     time_ms: Option<u64>,
 ) -> Result<(), TableError> {
     let mut counts = Counts::default();
-    // The tag replaces nothing, so the last argument is not used.
+    // The last argument is the time at which a previous manifest loses the tag. There is none, so 0 is never used.
     tag::point(tables, &mut counts, repository, tag, digest, time_ms, 0)?;
     counts.store(tables, Some(repository))
 }
@@ -57,7 +59,7 @@ pub(crate) fn link(
     counts.store(tables, Some(repository))
 }
 
-/// Restores this node's identity in its swarm.
+/// Restores this node's identity in its swarm, the group of nodes with which it exchanges changes.
 pub(crate) fn member(tables: &mut dyn TableWrite, member: &Member) -> Result<(), TableError> {
     tables.put(Table::Meta, meta::MEMBER, &encode_member(member))
 }

@@ -1,4 +1,8 @@
 //! Commands on manifests: their bytes, references and referrers.
+//!
+//! The *facts* of a manifest are the fields parsed from it. Its bytes are stored once in the table `Contents`, and
+//! `ContentHolders` lists the repositories that have it. The *bin* is the recycle bin, from which deletions can be
+//! undone. An *object* belongs to the object storage, and is stored as a tagged manifest.
 
 use bytes::Bytes;
 use dockless_oci::descriptor::Descriptor;
@@ -17,7 +21,7 @@ use crate::record::v1::{read_facts, write_facts};
 use crate::rows::{self, ManifestRow, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};
 
-/// Tags that are read and deleted at once with their manifest.
+/// The number of tags that are read at once when a manifest is deleted with its tags.
 const TAGS_PAGE: usize = 256;
 
 /// Stores a manifest and sets its tags. A manifest without tags is listed as possibly unused.
@@ -45,7 +49,8 @@ pub(super) fn put(
         insert(tables, &mut counts, repository, digest, &row, facts)?;
     } else {
         put_content(tables, digest, bytes)?;
-        // Repair the index of objects: earlier releases did not add the manifests that they copied from other nodes.
+        // Repair the index of objects, because earlier releases did not index manifests that were copied from other
+        // nodes.
         object::list_all(tables, repository, digest)?;
     }
     if created {
@@ -70,7 +75,7 @@ pub(super) fn put(
     Ok(Ok(events))
 }
 
-/// Stores the bytes of a manifest, even if another repository has it: a push repairs damaged bytes.
+/// Stores the bytes of a manifest, unless identical bytes are stored already. A push thereby repairs damaged bytes.
 fn put_content(tables: &mut dyn TableWrite, digest: &Digest, bytes: &Bytes) -> Result<(), TableError> {
     if tables.get(Table::Contents, &key::of_digest(digest))?.as_ref() != Some(bytes) {
         tables.put(Table::Contents, &key::of_digest(digest), bytes)?;
@@ -90,7 +95,7 @@ pub(super) fn copy(
     put(tables, copied, time_ms)
 }
 
-/// Why a manifest must be refused, if so.
+/// The reason to refuse a manifest; `None` if it is acceptable.
 fn refusal(tables: &dyn TableRead, put: &PutManifest) -> Result<Option<Rejection>, TableError> {
     match refusal_of_tags(tables, put)? {
         None => refusal_of_references(tables, put),
@@ -198,7 +203,7 @@ pub(super) fn delete(
     Ok(Ok(events))
 }
 
-/// Puts a manifest into the bin, if the repository has it. The caller erases it.
+/// Puts a manifest into the bin, if the repository has it. The caller then removes it from the repository.
 pub(super) fn keep_in_bin(
     tables: &mut dyn TableWrite,
     deletion: &Deletion<'_>,
@@ -210,8 +215,8 @@ pub(super) fn keep_in_bin(
     }
 }
 
-/// Removes a manifest if the repository has it, but not the tags that point to it. What it referenced may be unused
-/// since `since_ms`.
+/// Removes a manifest if the repository has it, but not the tags that point to it. Lists the content that it referenced
+/// as possibly unused since `since_ms`.
 pub(super) fn erase_held(
     tables: &mut dyn TableWrite,
     counts: &mut Counts,
@@ -227,7 +232,7 @@ pub(super) fn erase_held(
     Ok(Some(Event::ManifestDeleted { repository, digest, subject: facts.subject }))
 }
 
-/// The row of a manifest and its facts (the fields parsed from it), if the repository has the manifest.
+/// The row of a manifest and its facts, if the repository has the manifest.
 fn find(
     tables: &dyn TableRead,
     repository: &RepositoryName,

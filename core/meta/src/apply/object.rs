@@ -1,10 +1,13 @@
-//! Maintains the index that lists the objects of the object storage by key.
+//! Maintains the index that lists the objects of the S3-compatible object storage by their object keys (their names).
 //!
-//! An object is a tagged manifest with the annotation [`KEY`]. A tag can exist without its manifest, if another node of
-//! a swarm has set it; such a tag is not in the index.
+//! An object is a tagged manifest whose annotation [`KEY`] holds the object key. A tag can exist without its manifest,
+//! if another node has set it; such a tag is not in the index.
 //!
-//! The tag is `CLASS.HASH` or `CLASS.HASH.VERSION`; it has the hash of the key, because a tag cannot hold the key
-//! itself. The index only repeats what manifests and tags say, so it needs neither commands nor lines in snapshots.
+//! The tag is `CLASS.HASH` or `CLASS.HASH.VERSION`. `HASH` is the hash of the object key, because a tag cannot hold the
+//! key itself. `CLASS` separates different kinds of entries in the index.
+//!
+//! The index is derived from manifests and tags, so it has no commands of its own and is not part of database
+//! snapshots.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +29,7 @@ struct Annotated {
     annotations: BTreeMap<String, String>,
 }
 
-/// Lists the object of a tag that points to `digest` now.
+/// Adds an object to the index after its tag was set to `digest`. Does nothing for other tags.
 pub(super) fn list(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -38,7 +41,7 @@ pub(super) fn list(
     tables.put(Table::Objects, &index_key, &row.encode())
 }
 
-/// Removes the object of a tag that pointed to `digest`.
+/// Removes an object from the index when its tag stops pointing to `digest`.
 pub(super) fn unlist(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -51,7 +54,7 @@ pub(super) fn unlist(
     Ok(())
 }
 
-/// Lists the objects of all tags that point to a manifest, which has just been added.
+/// Indexes the objects of all tags that point to a manifest, which has just been added.
 pub(super) fn list_all(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -69,7 +72,7 @@ pub(super) fn unlist_all(
     for_each_tag(tables, repository, digest, unlist)
 }
 
-/// Whether the object of a tag that points to `digest` is listed.
+/// Whether the object of a tag that points to `digest` is in the index.
 pub(crate) fn is_listed(
     tables: &dyn TableRead,
     repository: &RepositoryName,
@@ -87,14 +90,15 @@ fn for_each_tag(
     change: impl Fn(&mut dyn TableWrite, &RepositoryName, &Tag, &Digest) -> Result<(), TableError>,
 ) -> Result<(), TableError> {
     let prefix = key::of_content(repository, digest);
-    // An object has one tag, and a second one if versions are kept.
+    // The limit is enough, because an object has one tag, and a second one if versions are kept.
     for row in rows::starting_with(tables, Table::Tagged, &prefix, TAGS_MAX)? {
         change(tables, repository, &key::tag(&row.key[prefix.len()..])?, digest)?;
     }
     Ok(())
 }
 
-/// The key of an object's row in the index, and its summary.
+/// The key of an object's row in the index, and the object's summary annotation. `None` if the tag and manifest are not
+/// an object.
 fn find(
     tables: &dyn TableRead,
     repository: &RepositoryName,

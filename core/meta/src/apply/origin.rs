@@ -1,6 +1,8 @@
 //! Records whether a push or deletion was made on this member of a swarm or merged from another member.
 //!
-//! The origins are stored with the events, because the stamp of a name is overwritten by its next change.
+//! A swarm is a group of nodes that exchange changes, of which the latest wins. Each tag and manifest has a *stamp*:
+//! the time and node of its latest change. The next change overwrites the stamp, so the origins are stored with the
+//! events of each command.
 
 use dockless_oci::Reference;
 
@@ -10,7 +12,8 @@ use crate::event::{Event, ImageChange, Origin, image_changes};
 use crate::rows::change::ChangeRow;
 use crate::tables::{TableError, TableRead};
 
-/// The changes among the events of a command. `origins` has one entry for each event, or none outside a swarm.
+/// The pushes and deletions among the events of a command, with their origins. `origins` has one entry for each event,
+/// and is empty outside a swarm.
 pub(crate) fn changes(events: Vec<Event>, origins: Vec<Option<Origin>>) -> Vec<(ImageChange, Origin)> {
     if origins.is_empty() {
         return image_changes(events).into_iter().map(|change| (change, Origin::Ledger)).collect();
@@ -26,7 +29,8 @@ pub(crate) fn changes(events: Vec<Event>, origins: Vec<Option<Origin>>) -> Vec<(
     changes
 }
 
-/// The earlier push of the manifest that a command stores or removes. Must be read before the command is applied.
+/// The origin of the earlier push of the manifest that a command stores or removes. Must be read before the command is
+/// applied.
 pub(crate) fn earlier_push(tables: &dyn TableRead, command: &Command) -> Result<Option<Origin>, TableError> {
     let (repository, digest) = match command {
         Command::PutManifest(put) if put.tags.is_empty() => (&put.repository, &put.digest),
@@ -39,7 +43,8 @@ pub(crate) fn earlier_push(tables: &dyn TableRead, command: &Command) -> Result<
     }
 }
 
-/// The origin of each event of an applied command; empty outside a swarm.
+/// The origin of each event of an applied command; empty outside a swarm. `None` marks an event that is not reported as
+/// a push or deletion.
 pub(crate) fn of_events(
     tables: &dyn TableRead,
     command: &Command,
@@ -51,6 +56,7 @@ pub(crate) fn of_events(
     }
     let origin_of_event = |event: &Event| -> Result<Option<Origin>, TableError> {
         let (repository, name) = match (command, event) {
+            // Storing or dropping a local copy is neither a push nor a deletion.
             (Command::CopyManifest(_) | Command::DropCopy { .. }, _) => return Ok(None),
             // Each member collects its own garbage. Only the member that received the push reports the removal.
             (Command::RemoveUnused { .. }, _) => {
@@ -77,7 +83,8 @@ pub(crate) fn of_events(
     events.iter().map(origin_of_event).collect()
 }
 
-/// The origin of a stored change. An unsigned one is this node's: it signs its own changes only when it sends them.
+/// The origin of a stored change. An unsigned change is this node's own, because a node signs its own changes only when
+/// it sends them.
 fn origin_of(row: &ChangeRow) -> Origin {
     if row.signature.is_none() { Origin::Own(row.stamp) } else { Origin::Merged(row.stamp) }
 }

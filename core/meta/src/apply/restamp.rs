@@ -1,4 +1,7 @@
 //! Replaces the stamps (time and node) of changes that come from another swarm or from a wrong clock.
+//!
+//! A swarm is a group of nodes that exchange changes of *names*: tags and manifest digests. For each name, the change
+//! with the latest stamp wins.
 
 use dockless_oci::Reference;
 
@@ -10,7 +13,7 @@ use crate::rows::change::ChangeRow;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableWrite};
 
-/// Replaces the stamp of each name. Skips a name that has changed since the command was made.
+/// Replaces the stamp of each name. Skips a name that has changed since the command was created.
 pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<Outcome, TableError> {
     for request in names {
         let stored = change::find(tables, &request.repository, &request.name)?;
@@ -22,6 +25,8 @@ pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<
                 forget(tables, request)?;
                 continue;
             }
+            // The node brings the name into a swarm. `ALONE` is a placeholder for this node's id, which may still
+            // change.
             (NewStamp::Brought(time_ms), ..) => {
                 let target = match &request.name {
                     Reference::Tag(tag) => tag::current(tables, &request.repository, tag)?,
@@ -30,12 +35,13 @@ pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<
                 let stamp = Stamp { time_ms, node: ALONE };
                 ChangeRow { target, stamp, accounts: false, signature: None, arrived_ms: None }
             }
+            // The stored time was in the future. The change becomes this node's own, with the corrected time.
             (NewStamp::Corrected(time_ms), Some(stored), Some(member)) => {
                 ChangeRow { stamp: Stamp { time_ms, node: member.node }, signature: None, ..stored }
             }
             (NewStamp::Corrected(_), ..) => continue,
         };
-        // The time since which a tag points to its manifest must not be later than the new stamp.
+        // Move the tag's push time back if it is later than the new stamp.
         if let (Reference::Tag(tag), Some(digest)) = (&request.name, &row.target)
             && rows::tagged_since(tables, &request.repository, digest, tag)? > Some(row.stamp.time_ms)
         {
@@ -47,8 +53,8 @@ pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<
     Ok(Ok(Vec::new()))
 }
 
-/// Removes the stored change of a name, and also the tag if only other nodes have its manifest. This causes no event,
-/// because no user deleted the tag.
+/// Removes the stored change of a name. If the name is a tag whose manifest this node lacks, removes the tag too. This
+/// causes no event, because no user deleted the tag.
 fn forget(tables: &mut dyn TableWrite, Restamp { repository, name, .. }: &Restamp) -> Result<(), TableError> {
     tables.delete(Table::Changes, &key::of_name(repository, name))?;
     if let Reference::Tag(tag) = name

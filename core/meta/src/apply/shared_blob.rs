@@ -1,4 +1,8 @@
-//! Commands on the blobs of a shared bucket.
+//! Commands on blobs in an S3 bucket that all members of a cluster share.
+//!
+//! A push first *claims* the blob, which protects it from garbage collection. The push then uploads an object whose
+//! name contains a random number, the *generation*, and *confirms* the upload. Finally it *links* the blob to a
+//! repository, which ends the claim. Each blob has one row, which is kept in the table of accounts.
 
 use dockless_oci::digest::Digest;
 
@@ -18,7 +22,7 @@ pub(super) fn change(
     let claimed_ms = time_ms.max(1);
     match change {
         SharedChange::Claim { digest, size, generation, replaces } => {
-            // A blob keeps its generation, unless the command replaces exactly that one.
+            // Keep the blob's existing generation, unless `replaces` names that generation.
             let existing = SharedBlob::find(tables, digest)?.filter(|row| Some(row.generation) != *replaces);
             let new = SharedBlob { generation: *generation, size: *size, is_stored: false, claimed_ms };
             put(tables, digest, SharedBlob { claimed_ms, ..existing.unwrap_or(new) })?;
@@ -40,6 +44,7 @@ pub(super) fn change(
             }
             return Ok(outcome);
         }
+        // Garbage collection gives up the blobs that have neither a link nor a recent claim.
         SharedChange::Retire { objects, claimed_until_ms } => {
             for (digest, generation) in objects {
                 let row = find_generation(tables, digest, *generation)?;
@@ -49,6 +54,7 @@ pub(super) fn change(
                 }
             }
         }
+        // The object is damaged, so give it up even if the blob is linked.
         SharedChange::Discard { digest, generation } => {
             if find_generation(tables, digest, *generation)?.is_some() {
                 tables.delete(Table::Accounts, SharedBlob::key(digest).as_bytes())?;
@@ -58,7 +64,7 @@ pub(super) fn change(
     Ok(Ok(Vec::new()))
 }
 
-/// The row of a blob, if the blob still has this generation: the random number in the name of its object.
+/// The row of a blob, if the blob still has this generation.
 fn find_generation(
     tables: &dyn TableWrite,
     digest: &Digest,
@@ -67,7 +73,8 @@ fn find_generation(
     Ok(SharedBlob::find(tables, digest)?.filter(|row| row.generation == generation))
 }
 
-/// Stores the row without changing the revision of the accounts, so that a push does not make every member reload them.
+/// Stores the row without marking the accounts as changed, so that a push does not make every member reload its
+/// accounts.
 fn put(tables: &mut dyn TableWrite, digest: &Digest, row: SharedBlob) -> Result<(), TableError> {
     tables.put(Table::Accounts, SharedBlob::key(digest).as_bytes(), row.encode().as_bytes())
 }

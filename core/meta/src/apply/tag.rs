@@ -1,4 +1,8 @@
 //! Commands on tags.
+//!
+//! The table `Tags` maps a tag to its manifest. `Tagged` is the reverse index, and holds the time at which each tag was
+//! set. The commands also update the tag history, the recycle bin, the index of the object storage, and the list of
+//! content that may be unused.
 
 use dockless_oci::digest::Digest;
 use dockless_oci::name::{RepositoryName, Tag};
@@ -23,8 +27,10 @@ pub(super) fn current(
     Ok(value.map(|value| rows::decode_digest(&value)).transpose()?)
 }
 
-/// Sets a tag to a manifest; `since_ms` is when that was done, if known. If it points there already, only its time
-/// moves forward, and the event is a [renewal](Event::is_renewal). Its previous manifest may be unused since `now_ms`.
+/// Sets a tag to a manifest; `since_ms` is when that was done, if known.
+///
+/// If the tag already points to that manifest, only its time moves forward, and the event is a
+/// [renewal](Event::is_renewal). Otherwise the previous manifest is listed as possibly unused since `now_ms`.
 pub(super) fn point(
     tables: &mut dyn TableWrite,
     counts: &mut Counts,
@@ -61,6 +67,7 @@ pub(super) fn point(
         None => counts.tags += 1,
     }
     tables.put(Table::Tags, &key::of_tag(repository, tag.as_str()), &rows::encode_digest(digest))?;
+    // An empty value means that the time is unknown.
     let since = since_ms.map(rows::encode_integer).unwrap_or_default();
     tables.put(Table::Tagged, &key::of_tagged(repository, digest, tag), &since)?;
     object::list(tables, repository, tag, digest)?;

@@ -17,14 +17,14 @@ use crate::record::v1::read_facts;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableRead, TableWrite};
 
-/// The maximum number of manifests visited in search of a tag that keeps one. Nested indexes with signatures need only
-/// a few; a manifest whose search exceeds the limit is kept.
+/// The maximum number of manifests visited in the search for a tag that keeps a manifest. Nested indexes with
+/// signatures need only a few; a manifest whose search exceeds the limit is kept.
 const VISITED_MAX: usize = 1_000;
 
-/// Rows that are read at once.
+/// The number of rows that are read at once.
 const PAGE: usize = 256;
 
-/// Lists content as unused since a time, unless it is listed with a later one.
+/// Lists content as unused since `since_ms`, unless it is already listed with a later time.
 pub(super) fn list(
     tables: &mut dyn TableWrite,
     kind: ReferenceKind,
@@ -42,7 +42,7 @@ pub(super) fn list(
     tables.put(Table::Unused, &key, &rows::encode_unused(since_ms, cause))
 }
 
-/// Like [`list`], for a manifest that the repository may not have.
+/// Like [`list`] for a manifest, but does nothing if the repository does not have the manifest.
 pub(super) fn list_manifest(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -56,7 +56,7 @@ pub(super) fn list_manifest(
     Ok(())
 }
 
-/// Lists the content that a removed manifest referenced, and its referrers.
+/// After a manifest was removed, lists its referrers and the content that it referenced as unused.
 pub(super) fn list_released(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,
@@ -112,11 +112,12 @@ pub(super) fn remove(
         return Ok(Ok(Vec::new()));
     }
     match kind {
-        // Pass on `since_ms`, so that whatever only this content used expires together with it.
+        // Pass on `since_ms`, so that anything that becomes unused by this removal does not wait for a new grace
+        // period.
         ReferenceKind::Blob => blob::unlink(tables, repository, digest, since_ms),
         ReferenceKind::Manifest => {
-            // Keep the manifest restorable if it is removed while the bin still has its deletion, as when a quota is
-            // used up.
+            // If the recycle bin still has a deletion that concerns the manifest, put the manifest into the bin too, so
+            // that it stays restorable. This happens when a full quota forces an early removal.
             if let Some(time) = bin::latest_deletion(tables, repository, digest)? {
                 manifest::keep_in_bin(tables, &Deletion { repository, time }, digest)?;
             }
@@ -157,8 +158,10 @@ pub(super) fn note_pulls(
     Ok(Ok(Vec::new()))
 }
 
-/// What keeps a manifest of a repository: a tag of the manifest, of an index that lists it or of its subject, or an
-/// untagged manifest that must be removed first.
+/// Finds what keeps a manifest from being removed; `None` if nothing does.
+///
+/// The keeper can be a tag on the manifest or on one of its ancestors: the indexes that list it, its subject, and so
+/// on. It can also be an untagged ancestor, which must be removed first.
 pub(crate) fn keeper(
     tables: &dyn TableRead,
     repository: &RepositoryName,
@@ -169,7 +172,8 @@ pub(crate) fn keeper(
         TagSearch::Untagged(ancestors) => ancestors,
     };
     for ancestor in ancestors.iter().filter(|ancestor| *ancestor != digest) {
-        // An index can list its own subject. Without this check each would keep the other for ever.
+        // Skip an ancestor that is in turn kept by this manifest. An index can list its own subject, and the two would
+        // otherwise keep each other for ever.
         if !matches!(search_ancestors(tables, repository, ancestor, Some(digest))?, TagSearch::Kept(_)) {
             return Ok(Some(Keeper::Untagged(ancestor.clone())));
         }
@@ -179,6 +183,7 @@ pub(crate) fn keeper(
 
 /// The result of a search for the tags that keep a manifest.
 enum TagSearch {
+    /// The search found a tag or the wanted manifest, or it reached its limit.
     Kept(Keeper),
     /// No tag was found. Holds the visited manifests, including the starting point.
     Untagged(Vec<Digest>),

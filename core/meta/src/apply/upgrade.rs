@@ -1,4 +1,5 @@
-//! Adds the list of unused content to the tables of older releases.
+//! Upgrades a metadata database from an older release, which lacks the list of unused content. Garbage collection
+//! removes only content on that list, so this module builds the list.
 
 use dockless_oci::manifest::ReferenceKind;
 
@@ -7,7 +8,7 @@ use crate::answer::UnusedCause;
 use crate::rows::{self, key, meta};
 use crate::tables::{Table, TableError, TableWrite};
 
-/// Rows that are checked in one transaction.
+/// The number of rows that are checked in one transaction.
 const ROWS_PER_WRITE: usize = 10_000;
 
 /// Lists every untagged manifest and every unreferenced blob as unused, in several transactions.
@@ -25,7 +26,7 @@ impl Upgrade {
         self.is_done
     }
 
-    /// Handles the next part. `now_ms` becomes the time since when the content is unused, because the real time is
+    /// Checks the next page of rows. Content is listed as unused since `now_ms`, because the real time is
     /// unknown.
     pub(crate) fn step(&mut self, tables: &mut dyn TableWrite, now_ms: u64) -> Result<(), TableError> {
         // A row of `table` is in use if a key of `usage_table` begins with its key.
@@ -42,6 +43,7 @@ impl Upgrade {
                 unused::list(tables, kind, &repository, &digest, now_ms, cause)?;
             }
         }
+        // Continue with the next page. After the last page of manifests, turn to the blobs; after those, finish.
         match page.last() {
             Some(last) if page.len() == ROWS_PER_WRITE => self.from = key::successor(&last.key),
             _ if self.is_checking_blobs => {
