@@ -1,4 +1,8 @@
 //! Authenticates requests and issues tokens.
+//!
+//! Users come from a password file or from accounts, which the node stores itself. An account can have long-lived
+//! personal tokens and robots (tokens with a user name of their own). These differ from the short-lived access tokens
+//! that this module issues. The `Guard` does the actual checks of credentials.
 
 mod audience;
 mod comparison;
@@ -44,7 +48,7 @@ use crate::settings::Settings;
 use crate::throttle::Throttle;
 use crate::token::{KEY_BYTES, Purpose, Signer, TokenKey};
 
-/// How long a link (see `Access::issue_link`) is valid: longer than most files are shared over BitTorrent.
+/// How long a pull link (see `Access::issue_link`) is valid. Most files are shared over BitTorrent for a shorter time.
 pub const LINK_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The token that a node without access control issues.
@@ -85,7 +89,7 @@ pub struct IssuedToken {
     pub expires_in: u64,
     /// In milliseconds since 1970.
     pub issued_at_ms: u64,
-    /// The granted scopes, without those of which no action is allowed.
+    /// The granted scopes. A requested scope is omitted if none of its actions is allowed.
     pub scopes: Vec<Scope>,
 }
 
@@ -94,11 +98,11 @@ pub struct Access {
     service: String,
     token_server: Option<TokenServer>,
     pub(crate) rules: CurrentRules,
-    /// Mirrored registries of earlier rules. Metrics still carry their names.
+    /// The names of the registries that earlier rules mirrored. They are kept because metrics still carry these names.
     former_upstreams: ArcSwap<BTreeSet<String>>,
     /// Issues tokens for other registries.
     signer: Option<TokenSigner>,
-    /// Exists even while no logins are required. Use [`Access::guard`], which checks that.
+    /// The guard, which exists even while no logins are required. [`Access::guard`] returns it only if they are.
     pub(crate) prepared_guard: Option<Guard>,
 }
 
@@ -161,8 +165,9 @@ impl Access {
         Ok(Self { service, token_server, rules: current, prepared_guard: Some(guard), ..Self::anonymous() })
     }
 
-    /// Applies other rules to all later requests. Keys, throttles and remembered logins stay, as do the service name,
-    /// the token server and the password file. Issued tokens grant no more than the new rules.
+    /// Replaces the rules for all later requests. Tokens that were already issued grant no more than the new rules.
+    ///
+    /// Keys, throttles and cached logins stay, as do the service name, the token server and the password file.
     pub fn replace(&self, rules: AccessRules) {
         let former = self.rules.load().settings.upstreams.clone();
         self.former_upstreams.rcu(|known| known.iter().chain(&former).cloned().collect::<BTreeSet<_>>());
@@ -174,7 +179,7 @@ impl Access {
         if self.rules.load().required { self.prepared_guard.as_ref() } else { None }
     }
 
-    /// The issuers that robots can trust.
+    /// The OpenID Connect issuers, such as CI systems, whose tokens a robot can accept as its password.
     pub fn issuers(&self) -> impl Iterator<Item = crate::IssuerSettings> {
         let issuers = self.rules.load().issuers.clone();
         issuers.into_iter().map(|issuer| issuer.settings.clone())
@@ -199,7 +204,7 @@ impl Access {
         self.token_server.as_ref().map(|server| server.realm.as_str())
     }
 
-    /// Where users can log in without a password of this node.
+    /// The OpenID provider at which users can log in; `None` if the node has no provider or no accounts.
     pub fn provider(&self) -> Option<Arc<dyn IdentityProvider>> {
         if self.accounts().is_some() { self.rules.load().provider.clone() } else { None }
     }
@@ -209,7 +214,7 @@ impl Access {
         self.rules.load().ldap.is_some()
     }
 
-    /// Stores logouts in `store` from now on, and also accounts while the settings enable them.
+    /// Stores logouts in `store` from now on. Accounts are stored there too, while the settings enable accounts.
     pub fn connect(&self, store: Arc<dyn AccountStore>) {
         if let Some(guard) = &self.prepared_guard {
             guard.logouts.connect(store.clone());
@@ -262,8 +267,8 @@ impl Access {
             Principal::User(name) => Some(name.as_ref()),
         };
         let Some(guard) = self.guard() else { return true };
-        // Allow the users of an external token server: it has authorised the name in the request, and knows no other
-        // name of the repository.
+        // Allow a user whom only the external token server knows. That server has already authorised the repository
+        // name in the request, and it knows no other name for the repository.
         if self.token_server.is_some() && user.is_some_and(|user| !guard.knows(user)) {
             return true;
         }
@@ -275,13 +280,14 @@ impl Access {
         self.rules.load().settings.upstreams.clone()
     }
 
-    /// Whether a registry of this name has been mirrored since the start.
+    /// Whether a registry of this name has been mirrored since the node started.
     pub fn has_mirrored(&self, name: &str) -> bool {
         self.rules.load().settings.upstreams.iter().any(|upstream| upstream == name)
             || self.former_upstreams.load().contains(name)
     }
 
-    /// A stable substitute for a name that a caller may not learn. It is keyed, so guesses cannot be checked against it.
+    /// A stable substitute for a name that a caller must not learn. It is a keyed hash, so the caller cannot check
+    /// guesses against it.
     pub fn pseudonym(&self, name: &str) -> String {
         let Some(guard) = self.guard() else { return name.to_owned() };
         format!("private-{:.12}", guard.signer.fingerprint(format!("name\0{name}").as_bytes()))
@@ -292,8 +298,9 @@ impl Access {
         &self.service
     }
 
-    /// Why a changed password file is unused or only partly used. During an LDAP outage, this call also checks in the
-    /// background whether the directory is back.
+    /// The reason why a changed password file is unused or only partly used, if there is one.
+    ///
+    /// During an LDAP outage, this call also checks in the background whether the LDAP directory is back.
     pub fn problem(&self) -> Option<String> {
         self.rules.load().ldap.iter().for_each(Ldap::recheck);
         let passwords = self.guard().and_then(|guard| guard.passwords.as_ref());
@@ -327,15 +334,17 @@ impl Access {
         match credentials {
             Credentials::None => Ok(guard.anonymous_caller(&*guard.accounts.current().await)),
             Credentials::Basic { user, password } => guard.login(&user, &password, address).await,
-            // A member without access control issued this token while accounts are being enabled across the cluster.
-            // Treat the caller as anonymous.
+            // Treat the caller as anonymous. While accounts are being enabled across a cluster, a member that has no
+            // access control yet can still issue this token.
             Credentials::Bearer(token) if token == OPEN_TOKEN => {
                 Ok(guard.anonymous_caller(&*guard.accounts.current().await))
             }
             Credentials::Bearer(token) => {
+                // A personal or robot token is recognised by its format.
                 if let Some(id) = secret::id(&token) {
                     return guard.login_by_token(id, &token, None).await;
                 }
+                // Accept an access token of this node. If it is not one, try it as a token of the external server.
                 match (guard.claims(&token, &self.service, Purpose::Access), &self.token_server) {
                     (Err(_), Some(server)) => {
                         let now = guard.now_s();
@@ -395,8 +404,10 @@ impl Access {
         Ok(caller.until(end_s.map(|end| end.saturating_mul(1000))))
     }
 
-    /// Issues a token for the allowed part of `scopes`, which may be empty, as for clients that only log in. `service`
-    /// names the registry that the token is for: this one, or another with which the node shares a key.
+    /// Issues a token for the allowed part of `scopes`. That part may be empty, as it is for clients that only log in.
+    ///
+    /// `service` names the registry that the token is for: this registry, or another one with which the node shares a
+    /// key.
     pub fn issue(
         &self,
         caller: &Caller,
@@ -411,6 +422,7 @@ impl Access {
         };
         let granted: Vec<Scope> = scopes.iter().filter_map(|scope| allowed_part(caller, scope)).collect();
         let mut claims = guard.new_claims(caller, &self.service, Purpose::Access, expires_in);
+        // The lifetime is shorter than configured if the caller's own credential expires sooner.
         let expires_in = claims.exp - claims.iat;
         claims.access = granted.iter().map(ScopeClaim::from).collect();
         if let Some((signer, service)) = self.signer.as_ref().zip(service)
@@ -433,8 +445,10 @@ impl Access {
         Ok(IssuedToken { token, expires_in, issued_at_ms: claims.iat * 1000, scopes: granted })
     }
 
-    /// Signs a token from [`Access::issue`] again so that agents can verify it, and returns it with the public key.
-    /// `None` unless the token is for this registry.
+    /// Signs a token from [`Access::issue`] again for agents, and returns it with the public key. `None` unless the
+    /// token is for this registry.
+    ///
+    /// Agents are nodes that use a cluster. They verify such a token without asking the cluster.
     pub fn for_agents(&self, token: &str) -> Option<(String, TokenKey)> {
         let guard = self.guard()?;
         guard.signer.sign_for_agents(&guard.claims(token, &self.service, Purpose::Access).ok()?)
@@ -446,14 +460,15 @@ impl Access {
         guard.known(name, None).await
     }
 
-    /// The secret that signs object storage requests for the personal or robot token `id`. Outside a swarm or cluster
-    /// the secret is derived from the key of this node, so that it need not be stored.
+    /// The secret that signs object storage (S3) requests for the personal or robot token `id`.
+    ///
+    /// A standalone node derives the secret from its own key, so that the secret need not be stored.
     pub async fn signing_secret(&self, id: &str) -> Option<String> {
         let guard = self.guard()?;
         guard.signing_secret(id).await
     }
 
-    /// The caller for the token `id`. The signature of the request must already have been verified.
+    /// The caller for the personal or robot token `id`. The signature of the request must already have been verified.
     pub async fn holder_of_token(&self, id: &str) -> Result<Caller, Refusal> {
         self.guard().ok_or(Refusal::Invalid)?.holder_of_token(id).await
     }
@@ -492,7 +507,7 @@ impl Access {
         guard.signer.sign(&claims)
     }
 
-    /// The caller of a link, who may only pull from its repository.
+    /// The caller for a request that presents a link. This caller may only pull from the link's repository.
     pub async fn follow_link(&self, link: &str) -> Result<Caller, Refusal> {
         let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
         let claims = guard.claims(link, &self.service, Purpose::Link)?;
@@ -500,12 +515,13 @@ impl Access {
         if caller.is_expired() { Err(Refusal::Expired) } else { Ok(caller) }
     }
 
+    /// Issues a refresh token or a session. `None` for anonymous callers, callers with an access token, and workloads.
     fn issue_for(&self, caller: &Caller, purpose: Purpose, expires_in: u64) -> Option<String> {
         let guard = self.guard()?;
         let mut claims = guard.new_claims(caller, &self.service, purpose, expires_in);
         // Exchanging a refresh token for another one does not restart its lifetime.
         claims.iat = caller.origin.began_s.unwrap_or(claims.iat);
-        // A workload's login must end with the token of its issuer.
+        // Refuse a workload (such as a CI job), because its login must end when the token from its issuer expires.
         let is_refused = caller.user().is_none() || caller.has_token() || caller.is_workload();
         if is_refused { None } else { guard.signer.sign(&claims) }
     }
@@ -525,7 +541,7 @@ fn foreign_token_caller(claims: &SharedClaims, expired: bool) -> Caller {
     )
 }
 
-/// The part of a scope that the caller is allowed; `None` if that is nothing.
+/// The part of a scope that the caller is allowed; `None` if none of its actions is allowed.
 fn allowed_part(caller: &Caller, scope: &Scope) -> Option<Scope> {
     let actions: Actions = match &scope.resource {
         Resource::Catalog if caller.may_list() => scope.actions.iter().collect(),

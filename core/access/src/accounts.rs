@@ -1,7 +1,11 @@
 //! Manages accounts: users, organisations with teams, tokens, robots and public repositories.
 //!
-//! Accounts are rows in the ledger, the node's metadata store. A robot is a token with its own user name (`OWNER+NAME`)
-//! and its own permissions.
+//! Accounts are rows in the ledger, the node's metadata store. `Directory` is a snapshot of these rows, and is
+//! unrelated to LDAP. A user or organisation owns the namespace of its name: the repositories below `NAME/`.
+//!
+//! A robot is a token with its own user name (`OWNER+NAME`) and its own permissions. A workload, such as a CI job, logs
+//! in as a robot with a token from an OpenID Connect issuer. A derived token is one that was created by a caller who
+//! logged in with another token, its parent.
 
 mod administrators;
 mod callers;
@@ -51,7 +55,8 @@ const PUBLIC_PATTERNS: Resource =
 /// Maximum number of tokens per user or organisation. More suggest a script that never deletes its tokens.
 pub const TOKENS_MAX: usize = 1_000;
 
-/// Length of a random secret for object storage; the same as that of a derived secret.
+/// Length of the random secret with which a token signs object storage (S3) requests. A secret that the node computes
+/// from its own key has the same length.
 const SIGNING_SECRET_BYTES: usize = 20;
 
 /// The shortest password that is accepted.
@@ -60,12 +65,15 @@ pub const PASSWORD_CHARS_MIN: usize = 8;
 /// The longest password. bcrypt ignores any further bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// Maximum number of derived tokens that are deleted together with their parent: half of what one ledger change holds.
-/// Any further derived tokens stay listed, but are refused as well.
+/// Maximum number of derived tokens that are deleted together with their parent.
+///
+/// This is half the number of rows that fit into one ledger change. Any further derived tokens stay listed, but are
+/// refused as well.
 const DERIVED_DELETED_MAX: usize = 500;
 
-/// Maximum number of groups per team, and maximum length of a group name in bytes.
+/// Maximum number of groups per team.
 const TEAM_GROUPS_MAX: usize = 100;
+/// Maximum length of a group name in bytes.
 const GROUP_BYTES_MAX: usize = 512;
 
 const UNREADABLE: ProblemKind = ProblemKind::warning(
@@ -132,7 +140,7 @@ pub struct TokenRequest {
     pub expires_ms: Option<u64>,
     /// The workloads that log in as the robot, in place of a secret.
     pub workload: Option<Workload>,
-    /// The key that signs its logins, in place of a secret.
+    /// The public key that verifies the token's logins, in place of a secret.
     pub key: Option<PublicKey>,
 }
 
@@ -141,19 +149,22 @@ pub struct Accounts {
     runtime: Runtime,
     /// Set when the ledger is open.
     pub(crate) store: OnceLock<Arc<dyn AccountStore>>,
+    /// The cached result of the last successful read.
     loaded: RwLock<Arc<Directory>>,
     /// Held while the rows are read. Contains the sequence number of the last read whose result was cached.
     reading: Arc<tokio::sync::Mutex<u64>>,
     reads_begun: AtomicU64,
     reads_failed: AtomicU64,
+    /// Divides the limit of `PUBLIC_PATTERNS_MAX` among the owners of namespaces.
     public_patterns: Arc<Pool>,
     rules: CurrentRules,
     /// The password file, which takes precedence over the passwords of accounts.
     passwords: Option<Arc<Passwords>>,
-    /// Whether new tokens store their secret for object storage. Set in a cluster, where each member would derive a
-    /// different secret.
+    /// Whether new tokens store a random secret for object storage. This is set in a cluster, because each member would
+    /// compute a different secret from its own key.
     pub(crate) stores_signing_secrets: AtomicBool,
     reporter: Reporter,
+    /// Whether the last read of the rows failed.
     has_failed: AtomicBool,
 }
 
@@ -180,7 +191,7 @@ impl Accounts {
         let _already_connected = self.store.set(store);
     }
 
-    /// The accounts as they were when a request last needed them.
+    /// The cached accounts, without checking for changes. Empty while the settings disable accounts.
     fn loaded(&self) -> Arc<Directory> {
         static NONE: LazyLock<Arc<Directory>> = LazyLock::new(Arc::default);
         if !self.rules.load().settings.accounts {
@@ -203,6 +214,7 @@ impl Accounts {
         current.unwrap_or_else(|problem| self.last_known(&problem))
     }
 
+    /// Reports a failed read, and returns the cached accounts.
     fn last_known(&self, problem: &dyn std::error::Error) -> Arc<Directory> {
         self.has_failed.store(true, Ordering::Relaxed);
         self.reads_failed.fetch_add(1, Ordering::Relaxed);
@@ -217,10 +229,11 @@ impl Accounts {
         }
         let reads_before = self.reads_begun.load(Ordering::SeqCst);
         let last_cached_read = self.reading.clone().lock_owned().await;
-        // Reuse a read that began after this request: it includes every change that the request must see.
+        // Check again, because another request may have read the rows while this one waited for the lock.
         let Some(store) = self.changed_store()? else {
             return Ok(self.loaded());
         };
+        // Reuse a read that began after this request: it includes every change that the request must see.
         if *last_cached_read > reads_before {
             return Ok(self.loaded());
         }
@@ -253,8 +266,10 @@ impl Accounts {
         directory
     }
 
-    /// Like [`Accounts::update`], but if nothing needs to change, catches up with the cluster and decides again,
-    /// because the rows may have been stale. Logins use plain `update`, so that they work without a quorum.
+    /// Like [`Accounts::update`], but if `decide` changes nothing, catches up with the cluster and decides again.
+    ///
+    /// The first decision may have been based on stale rows. Logins use plain `update`, so that they work without a
+    /// quorum.
     pub(crate) async fn update_confirmed<T>(
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
@@ -269,6 +284,9 @@ impl Accounts {
 
     /// Makes the changes that `decide` derives from the current accounts. After a conflicting write, calls `decide`
     /// again.
+    ///
+    /// `decide` returns the changed rows and the result for the caller. Each row is a key with its new text, or with
+    /// `None` to delete the row.
     pub(crate) async fn update<T>(
         &self,
         decide: impl Fn(&Directory) -> Result<(Vec<(String, Option<String>)>, T)>,
@@ -427,7 +445,8 @@ impl Accounts {
         })
     }
 
-    /// Refuses a change that would revoke nothing, because the user logs in by the password file.
+    /// Refuses a change if the user is in the password file, because the change would not stop that login.
+    /// `consequence` completes the error message.
     pub(crate) async fn check_not_in_file(&self, name: &str, consequence: &str) -> Result<()> {
         match &self.passwords {
             Some(passwords) if passwords.has_now(name).await => Err(AccountError::Invalid(format!(
@@ -503,8 +522,8 @@ impl Accounts {
                 }
                 let mut rows = vec![(format!("{ORGANISATION}{name}"), None)];
                 rows.extend(delete_tokens(directory, |token| token.owner == name));
-                // Remove the grants that other owners' robots have here, so that a later account of this name does not
-                // inherit those robots.
+                // Robots of other owners may have grants in this organisation. Remove these grants, so that the robots
+                // get no access to the repositories of a later account with the same name.
                 for (id, token) in &directory.tokens {
                     let key = format!("{TOKEN}{id}");
                     let has_grants_here = reached_by(&token.record).any(|namespace| namespace == name);
@@ -520,7 +539,8 @@ impl Accounts {
         })
     }
 
-    /// Adds a member, changes the role, or removes the member (`None`), also from all teams.
+    /// Adds a member or changes the member's role. If `role` is `None`, removes the member from the organisation and
+    /// all its teams.
     pub fn set_member<'a>(
         &'a self,
         caller: &'a Caller,
@@ -567,7 +587,8 @@ impl Accounts {
         Ok(())
     }
 
-    /// Adds one user to a team, and to its organisation if necessary, or removes the user from the team alone.
+    /// Adds a user to a team, and also to the organisation if necessary. If `is_member` is `false`, removes the user
+    /// from the team only.
     pub fn set_team_member<'a>(
         &'a self,
         caller: &'a Caller,
@@ -596,7 +617,8 @@ impl Accounts {
         })
     }
 
-    /// Adds or replaces a team with the groups of the identity provider that are in it, or removes it (`None`).
+    /// Adds or replaces a team. `team` holds the team and the identity provider's groups that belong to it. `None`
+    /// removes the team.
     pub fn set_team<'a>(
         &'a self,
         caller: &'a Caller,
@@ -658,8 +680,10 @@ impl Accounts {
         .await
     }
 
-    /// The caller's tokens and the robots with grants in organisations that the caller owns, with their ids. An
-    /// administrator gets all tokens.
+    /// The tokens that the caller may revoke, with their ids.
+    ///
+    /// These are the caller's own tokens, and the robots that belong to, or have grants in, a namespace that the caller
+    /// owns. An administrator gets all tokens.
     pub async fn tokens(&self, caller: &Caller) -> Result<Vec<(String, Token)>> {
         let directory = self.try_current().await?;
         let is_visible = |token: &Token| may_revoke(&directory, caller, token);
@@ -726,6 +750,7 @@ impl Accounts {
             let entropy = &*self.runtime.entropy;
             let id = hex_id(entropy, secret::ID_BYTES);
             let (secret, hash) = secret::create(entropy, &id);
+            // A token with a public key stores the key in place of the hash.
             let hash = key.as_ref().map_or(hash, PublicKey::stored);
             let secret = if workload.is_some() || key.is_some() { String::new() } else { secret };
             let is_stored = !secret.is_empty() && self.stores_signing_secrets.load(Ordering::Relaxed);
@@ -819,6 +844,7 @@ impl Accounts {
                         format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: combine some");
                     return Err(AccountError::Invalid(why));
                 }
+                // Limit each owner to a share of the wildcard patterns. Administrators are exempt.
                 if adds_wildcard && !is_listed && !caller.is_administrator() {
                     let owner = namespace_of(text);
                     let of_owner =
@@ -840,7 +866,7 @@ impl Accounts {
         self.current().await.public.allows(repository.as_str(), crate::policy::Action::Pull)
     }
 
-    /// The patterns with stars that make a repository public.
+    /// The wildcard patterns that make a repository public.
     pub async fn public_patterns(&self, repository: &RepositoryName) -> Vec<String> {
         let directory = self.current().await;
         let patterns = directory.public.patterns();
@@ -926,8 +952,8 @@ fn unknown_organisation(name: &str) -> AccountError {
     AccountError::Unknown(format!("there is no organisation {name}"))
 }
 
-/// Checks that no user or organisation has this name. Both share one set of names, because repository names begin with
-/// them.
+/// Checks that no user or organisation has this name. Users and organisations cannot share a name, because the name is
+/// the first component of their repositories' names.
 pub(crate) fn check_free(directory: &Directory, name: &str) -> Result<()> {
     if directory.users.contains_key(name) {
         return Err(AccountError::Exists(format!("there is a user {name} already")));
@@ -938,7 +964,7 @@ pub(crate) fn check_free(directory: &Directory, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the chain of tokens that ends with `parent` has room for one more.
+/// Checks that one more token may be derived from `parent`. The number of ancestors of a token is limited.
 fn check_lineage(directory: &Directory, parent: &str) -> Result<()> {
     if directory.lineage(parent).count() >= LINEAGE_MAX {
         return Err(AccountError::Denied(format!(
@@ -964,8 +990,9 @@ fn check_token_owner(directory: &Directory, request: &TokenRequest) -> Result<()
     Ok(())
 }
 
-/// Checks that a new token's name is free and its owner is below [`TOKENS_MAX`]. Returns the row changes that delete the
-/// expired or `replaced` tokens that are in its way.
+/// Checks that a new token's name is free, and that its owner has fewer than [`TOKENS_MAX`] live tokens.
+///
+/// Returns the row changes that delete the expired or `replaced` tokens that are in the new token's way.
 fn make_room_for_token(
     directory: &Directory,
     request: &TokenRequest,
@@ -995,11 +1022,12 @@ fn make_room_for_token(
         return Err(AccountError::Exists(format!("{owner} has a token {name} already")));
     }
 
-    // Expired tokens stay listed until a new token needs their name, or the owner reaches `TOKENS_MAX`. Namesakes go
-    // first, then the tokens that expired earliest.
+    // Expired tokens stay listed until a new token needs their name, or the owner reaches `TOKENS_MAX`. Delete the
+    // tokens with the new token's name first, then the tokens that expired earliest.
     deletable.sort_by_key(|(_, token)| (!is_namesake(token), token.expires_ms));
     let namesakes = deletable.iter().filter(|(_, token)| is_namesake(token)).count();
     let count_with_new = live.len() + deletable.len() + 1;
+    // `DERIVED_DELETED_MAX` also serves here to keep the deletions within one ledger change.
     let surplus = count_with_new.saturating_sub(TOKENS_MAX).min(DERIVED_DELETED_MAX);
     deletable.truncate(surplus.max(namesakes));
     Ok(deletable.into_iter().map(|(id, _)| (format!("{TOKEN}{id}"), None)).collect())
@@ -1039,7 +1067,8 @@ fn check_reach(directory: &Directory, caller: &Caller, owner: &str, grants: &[Gr
     }
 }
 
-/// Whether the caller manages the owner of a token, or a namespace that a robot names.
+/// Whether the caller may revoke a token. The caller must manage the token's owner or, for a robot, a namespace in
+/// which the robot has a grant.
 fn may_revoke(directory: &Directory, caller: &Caller, token: &Token) -> bool {
     reached_by(token).chain([token.owner.as_str()]).any(|name| require_owner(directory, caller, name).is_ok())
 }

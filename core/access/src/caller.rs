@@ -1,4 +1,8 @@
 //! The caller of a request, and its rights.
+//!
+//! Two kinds of token occur here. A login token (`LoginToken`) is long-lived and is used as a password. It is either a
+//! user's personal token or that of a robot, which is a machine account. An access token (`TokenGrant`) is a
+//! short-lived bearer token with scopes. "Token" alone means an access token.
 
 use std::sync::{Arc, LazyLock};
 
@@ -10,7 +14,7 @@ use crate::policy::{ANONYMOUS, Action, Policy};
 use crate::public::PublicRepositories;
 use crate::scope::{Actions, Resource, Scope};
 
-/// On whose behalf content is requested, also from other places that hold images.
+/// The party on whose behalf content is requested from this node or from another source of images.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Principal {
     /// Anybody who reaches the node.
@@ -29,8 +33,8 @@ static PULL_ONLY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(Policy::pull
 
 /// An authenticated caller. For one request only, because rights may change.
 ///
-/// Rights come from the current rules and accounts. A token can only restrict these rights, and never to less than what
-/// everybody may do.
+/// Rights come from the current rules and accounts. A token can only restrict these rights. A login token never takes
+/// away what everybody may do.
 #[derive(Clone, Debug)]
 pub struct Caller {
     user: Option<Arc<str>>,
@@ -77,7 +81,7 @@ pub(super) struct LoginToken {
     pub(super) grants: Option<Arc<Policy>>,
     /// When it expires, in milliseconds since 1970.
     pub(super) expires_ms: Option<u64>,
-    /// Whether it is a robot that logs in with the tokens of an issuer.
+    /// Whether the token belongs to a robot that logs in with tokens from an OpenID Connect issuer, as CI jobs do.
     pub(super) is_workload: bool,
 }
 
@@ -114,7 +118,7 @@ impl TokenGrant {
 }
 
 impl Caller {
-    /// The caller of a node without access control, who may do everything.
+    /// The caller on a node without access control. This caller may do everything.
     pub fn anonymous() -> Self {
         Self::new(None, OPEN.clone())
     }
@@ -150,13 +154,13 @@ impl Caller {
         Self::new(Some(user.into()), OPEN.clone()).restricted_by(token)
     }
 
-    /// This caller, at the address of its client.
+    /// Sets the address of the caller's client.
     #[must_use]
     pub fn at(self, address: Option<std::net::IpAddr>) -> Self {
         Self { address, ..self }
     }
 
-    /// This caller without these actions, whatever the rules say. The operator keeps them.
+    /// Denies these actions to the caller, whatever the rules say. Has no effect on the operator.
     #[must_use]
     pub fn without(self, barred: Actions) -> Self {
         if self.owner { self } else { Self { barred, ..self } }
@@ -167,7 +171,8 @@ impl Caller {
         self.barred.contains(action)
     }
 
-    /// The consumer that this caller's requests are charged to: the user, or the client's address without a login.
+    /// The consumer whose resource limits this caller's requests count against: the user, or the client's address if
+    /// the caller is anonymous.
     pub fn consumer(&self) -> Consumer {
         self.user.clone().map_or_else(|| Consumer::at(self.address), Consumer::Account)
     }
@@ -232,9 +237,12 @@ impl Caller {
         self.is_entitled_by_name(repository.as_str(), action)
     }
 
-    /// As [`Caller::is_entitled`], for checks that do not ask the client for a new token. For a token of an external
-    /// token server only the scopes are known, so they decide.
+    /// As [`Caller::is_entitled`], for checks that do not ask the client for a new token.
+    ///
+    /// If the token comes from an external token server, its scopes decide, because nothing else is known about the
+    /// user.
     pub fn has_permission(&self, repository: &RepositoryName, action: Action) -> bool {
+        // A caller with an external server's token has the `OPEN` policy (see `of_token`).
         let has_foreign_token = self.token.is_some() && Arc::ptr_eq(&self.policy, &OPEN);
         if has_foreign_token { self.may(repository, action) } else { self.is_entitled(repository, action) }
     }
@@ -256,7 +264,7 @@ impl Caller {
         self.administrator || allows(&self.policy) || self.account.as_deref().is_some_and(allows)
     }
 
-    /// As [`Caller::is_entitled`], without what everybody may do.
+    /// As [`Caller::is_entitled`], but ignores the permissions that everybody has.
     pub fn has_own_right(&self, repository: &RepositoryName, action: Action) -> bool {
         let Some(user) = self.user() else { return false };
         if self.owner {
@@ -272,12 +280,13 @@ impl Caller {
         self.login_limit().is_none_or(|limit| limit.allows(Some(user), repository, action))
     }
 
-    /// The permissions to which the token of the login is limited; `None` without such a limit.
+    /// The permissions to which the login token is limited; `None` without such a limit.
     fn login_limit(&self) -> Option<&Policy> {
         self.login.as_ref()?.grants.as_deref()
     }
 
-    /// What this caller is granted beyond the rules for all users in the `common` policy.
+    /// The patterns and actions that are granted to this caller in particular. Of the `common` policy, only the rules
+    /// that name the user are included.
     pub(super) fn own_grants(&self, common: &Arc<Policy>) -> Vec<(&[Pattern], &[Action])> {
         let is_own = |rule: &&super::Rule| {
             !Arc::ptr_eq(&self.policy, common)
@@ -288,7 +297,9 @@ impl Caller {
         rules.map(|rule| (rule.repositories.as_slice(), rule.actions.as_slice())).collect()
     }
 
-    /// Whether a name conflict in a swarm hides the repository from this caller. Administrators still reach it.
+    /// Whether the repository is hidden from this caller because of a name conflict. Administrators still reach it.
+    ///
+    /// A conflict arises when nodes that share their accounts create two accounts with the same name concurrently.
     fn is_withheld(&self, repository: &str) -> bool {
         !self.administrator && self.public.withholds(repository)
     }
@@ -321,7 +332,8 @@ impl Caller {
         };
         let patterns =
             policies.into_iter().flatten().flat_map(|policy| policy.patterns(self.user(), Action::Push));
-        // Filter again, because a token may list repositories to which its user has since lost access.
+        // Check each pattern with a sample name that matches it, because a login token may list repositories to which
+        // its user has since lost access.
         let is_granted = |pattern: &&str| self.is_entitled_by_name(&pattern.replace('*', "a"), Action::Push);
         patterns.map(Pattern::as_str).filter(is_granted).collect()
     }
@@ -334,15 +346,17 @@ impl Caller {
         }
         let policies = [Some(&self.policy), self.account.as_ref()].into_iter().flatten();
         let own = policies.flat_map(|policy| policy.patterns(self.user(), Action::Catalog));
+        // The empty prefix covers everything. It is used for administrators, and if many repositories are public.
         match self.public.prefixes(PREFIXES_MAX) {
             Some(public) if !self.administrator => own.map(Pattern::literal_prefix).chain(public).collect(),
             _ => vec![""],
         }
     }
 
-    /// Whether the caller may append to, finish or cancel an upload to `repository` that `subject` began at `begun_ms`
-    /// (milliseconds since 1970): the caller must be that subject and have push permission. An expired token is still
-    /// accepted if the upload began while the token was valid.
+    /// Whether the caller may append to, finish or cancel an upload to `repository`.
+    ///
+    /// The user `subject` began the upload at `begun_ms` (milliseconds since 1970). The caller must be that user and
+    /// have push permission. An expired token is still accepted if the upload began while the token was valid.
     pub fn may_continue(&self, repository: &RepositoryName, subject: &str, begun_ms: u64) -> bool {
         let granted = self.token.as_ref().is_none_or(|token| {
             let in_time = begun_ms >= token.issued_ms && begun_ms < token.expires_ms;
@@ -351,7 +365,8 @@ impl Caller {
         granted && subject == self.subject() && self.is_entitled(repository, Action::Push)
     }
 
-    /// The user name, or `anonymous`, for logs and as the owner of uploads. No user can have that name.
+    /// The name that identifies the caller in logs and as the owner of uploads: the user name, or `anonymous`. No user
+    /// can be called `anonymous`.
     pub fn subject(&self) -> &str {
         self.user().unwrap_or(ANONYMOUS)
     }
@@ -361,7 +376,7 @@ impl Caller {
         self.user.as_deref()
     }
 
-    /// On whose behalf sources are asked for this caller.
+    /// The principal on whose behalf sources of images are asked when they serve this caller.
     pub fn principal(&self) -> Principal {
         if self.owner {
             return Principal::Owner;
@@ -389,12 +404,12 @@ impl Caller {
         self.login.as_ref()?.expires_ms
     }
 
-    /// Whether the caller logged in with the token of an issuer.
+    /// Whether the caller logged in with a token from an OpenID Connect issuer.
     pub(super) fn is_workload(&self) -> bool {
         self.login.as_ref().is_some_and(|login| login.is_workload)
     }
 
-    /// Whether the caller used a token.
+    /// Whether the caller presented an access token.
     pub fn has_token(&self) -> bool {
         self.token.is_some()
     }

@@ -9,7 +9,7 @@ use super::token::TOKEN_BYTES_MAX;
 /// Why credentials are refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// An unknown user, a wrong password, or not a token of this node. Results in `401`.
+    /// The user is unknown, the password is wrong, or the token is not from this node. Results in `401`.
     #[error("the user name, password or token is wrong")]
     Invalid,
     /// An expired token. Results in `401` with `error="invalid_token"`.
@@ -18,7 +18,7 @@ pub enum Refusal {
     /// Too many logins are waiting. Results in `429` with `Retry-After`.
     #[error("too many logins at once, or too many wrong passwords: try again in a moment")]
     TooMany,
-    /// The OpenID Connect token of a workload is not accepted, with the reason. Results in `401`.
+    /// The OpenID Connect token of a workload, such as a CI job, is refused. Holds the reason; results in `401`.
     #[error("the OIDC token is refused: {0}")]
     Workload(&'static str),
     /// The credential is correct, but has expired, or its user may not log in here. Holds the reason; results in `401`.

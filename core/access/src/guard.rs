@@ -1,5 +1,9 @@
 //! `Guard` checks credentials against the password file, the accounts and the signing key, and turns them into a
 //! `Caller`.
+//!
+//! `Directory` is a snapshot of the accounts, and is unrelated to LDAP. Accounts have long-lived tokens that serve as
+//! passwords: personal tokens, and robots (tokens with a user name of their own). The node also issues signed tokens,
+//! such as access tokens and sessions, whose content is `Claims`.
 
 mod workload;
 
@@ -31,7 +35,8 @@ use super::secret;
 use super::throttle::Throttle;
 use super::token::{Claims, Purpose, Signer};
 
-/// Tokens issued further in the future than this are refused: the clock was set back, so they would live too long.
+/// A token is refused if its issue time is more than this far in the future. The clock must have been set back, so the
+/// token would live too long.
 const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
 
 /// The state that a node needs to check logins and tokens.
@@ -42,6 +47,7 @@ pub(super) struct Guard {
     /// An empty password file, used on nodes that have none.
     pub(super) no_file: Arc<Htpasswd>,
     pub(super) accounts: Accounts,
+    /// Tells whether a name already has repositories. The first login of an LDAP user needs this lookup.
     pub(super) namespaces: OnceLock<Weak<dyn Namespaces>>,
     pub(super) logins: Logins,
     pub(super) last_uses: Arc<LastUses>,
@@ -52,6 +58,7 @@ pub(super) struct Guard {
 }
 
 impl Guard {
+    /// The current password file; an empty one if the node has none.
     pub(super) async fn file(&self) -> Arc<Htpasswd> {
         match &self.passwords {
             Some(passwords) => passwords.current().await,
@@ -59,6 +66,7 @@ impl Guard {
         }
     }
 
+    /// Checks a user name and password, and records the result in the metrics.
     pub(super) fn login<'a>(
         &'a self,
         user: &'a str,
@@ -66,8 +74,8 @@ impl Guard {
         address: Option<IpAddr>,
     ) -> BoxFuture<'a, Result<Caller, Refusal>> {
         Box::pin(async move {
-            let postpone = self.accounts.postpone_if_unreadable();
-            let answer = self.try_login(user, password, address).await.map_err(postpone);
+            let unavailable_if_unreadable = self.accounts.postpone_if_unreadable();
+            let answer = self.try_login(user, password, address).await.map_err(unavailable_if_unreadable);
             let result = match &answer {
                 Ok(caller) => {
                     self.last_uses.note(caller, self.runtime.clock.unix_ms());
@@ -89,6 +97,8 @@ impl Guard {
         password: &str,
         address: Option<IpAddr>,
     ) -> Result<Caller, Refusal> {
+        // The password may be a personal or robot token, or else the OpenID Connect token of a workload such as a CI
+        // job.
         if let Some(id) = secret::id(password) {
             return self.login_by_token(id, password, Some(user)).await;
         }
@@ -102,6 +112,7 @@ impl Guard {
         let directory = self.accounts.current().await;
         if let Some(ldap) = self.ldap_for(&file, &directory, user) {
             let answer = self.login_by_ldap(&ldap, user, password).await;
+            // An attempt counts as a failure unless it is marked as succeeded or cancelled.
             match answer {
                 Ok(_) => attempt.succeed(),
                 Err(Refusal::Unavailable(_)) => attempt.cancel(),
@@ -109,6 +120,7 @@ impl Guard {
             }
             return answer;
         }
+        // An unknown user is checked against a decoy hash, so that the timing does not reveal which users exist.
         let (mut hash, mut is_known) = file.hash_or_decoy(user);
         if !is_known
             && let Some(account) = directory.user(user)
@@ -138,18 +150,19 @@ impl Guard {
         if has_own_password { None } else { self.rules.load().ldap.clone() }
     }
 
-    /// The caller with a personal token or a robot's token. `user` is the name in a login with a password.
+    /// Logs in with the personal or robot token `id`, whose secret is `token`. If the client also sent a user name,
+    /// `user` must be the token's user.
     pub(super) async fn login_by_token(
         &self,
         id: &str,
         token: &str,
         user: Option<&str>,
     ) -> Result<Caller, Refusal> {
-        let postpone = self.accounts.postpone_if_unreadable();
+        let unavailable_if_unreadable = self.accounts.postpone_if_unreadable();
         let directory = self.accounts.current().await;
         let now_ms = self.runtime.clock.unix_ms();
         let refusal = || directory.expiry(id, token, now_ms).map_or(Refusal::Invalid, Refusal::Account);
-        let found = directory.token(id, now_ms).ok_or_else(refusal).map_err(postpone)?;
+        let found = directory.token(id, now_ms).ok_or_else(refusal).map_err(unavailable_if_unreadable)?;
         let name = found.record.user();
         if found.record.hash != secret::hash(token) || user.is_some_and(|user| user != name) {
             return Err(Refusal::Invalid);
@@ -157,7 +170,8 @@ impl Guard {
         self.known(&name, Some(id)).await
     }
 
-    /// The secret for object storage of a token that is valid now.
+    /// The secret with which the token `id` signs object storage (S3) requests. `None` if the token is not valid now,
+    /// or if it logs in without a secret.
     pub(super) async fn signing_secret(&self, id: &str) -> Option<String> {
         let directory = self.accounts.current().await;
         let token = directory.token(id, self.runtime.clock.unix_ms())?;
@@ -166,33 +180,38 @@ impl Guard {
         has_secret.then(|| token.record.signing_secret.clone().unwrap_or_else(derived))
     }
 
-    /// The caller with a token that is valid now.
+    /// The caller for the personal or robot token `id`, if that token is valid now. Does not check any secret.
     pub(super) async fn holder_of_token(&self, id: &str) -> Result<Caller, Refusal> {
-        let postpone = self.accounts.postpone_if_unreadable();
+        let unavailable_if_unreadable = self.accounts.postpone_if_unreadable();
         let directory = self.accounts.current().await;
         let token = directory.token(id, self.runtime.clock.unix_ms());
-        let name = token.ok_or_else(|| postpone(Refusal::Invalid))?.record.user();
+        let name = token.ok_or_else(|| unavailable_if_unreadable(Refusal::Invalid))?.record.user();
         self.known(&name, Some(id)).await
     }
 
-    /// The caller for a user who logged in earlier, with the token `via` if any. Refuses if that login would fail now.
+    /// The caller for a user who has already been authenticated. `via` is the id of the personal or robot token that
+    /// the user logged in with, if any. Refuses if that login would fail now.
     pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Result<Caller, Refusal> {
-        let postpone = self.accounts.postpone_if_unreadable();
+        let unavailable_if_unreadable = self.accounts.postpone_if_unreadable();
         let file = self.file().await;
         let mut directory = self.accounts.current().await;
-        let is_of_file = via.is_none() && file.hash(user).is_some();
-        let to_confirm = if is_of_file { Vec::new() } else { directory.ldap_users_behind(user, via) };
+        let is_file_user = via.is_none() && file.hash(user).is_some();
+        // Check that the LDAP users on whom the login depends are still in the LDAP directory.
+        let to_confirm = if is_file_user { Vec::new() } else { directory.ldap_users_behind(user, via) };
         if !to_confirm.is_empty() {
             for name in to_confirm {
                 self.confirm(name, via.is_some()).await?;
             }
             directory = self.accounts.current().await;
         }
-        let caller = self.known_in(&file, &directory, user, via).ok_or_else(|| postpone(Refusal::Invalid))?;
+        let caller = self
+            .known_in(&file, &directory, user, via)
+            .ok_or_else(|| unavailable_if_unreadable(Refusal::Invalid))?;
         self.last_uses.note(&caller, self.runtime.clock.unix_ms());
         Ok(caller)
     }
 
+    /// The part of `known` that needs no I/O. `None` if the user or the token can no longer log in.
     fn known_in(
         &self,
         file: &Htpasswd,
@@ -204,6 +223,8 @@ impl Guard {
         let token =
             directory.token(id, self.runtime.clock.unix_ms()).filter(|token| token.record.user() == user)?;
         let owner = &token.record.owner;
+        // The owner's account is unusable if another person has its name in the password file, or if the settings no
+        // longer admit the owner.
         let is_unusable = |account: &User| {
             account.is_shadowed(file.hash(owner).is_some()) || self.accounts.is_excluded(account)
         };
@@ -270,22 +291,23 @@ impl Guard {
         let Some(user) = &claims.sub else {
             return Ok(self.anonymous_caller(&*self.accounts.current().await));
         };
-        let postpone = self.accounts.postpone_if_unreadable();
+        let unavailable_if_unreadable = self.accounts.postpone_if_unreadable();
         let caller = self.known(user, claims.via.as_deref()).await?;
-        // Nodes that share a key accept each other's access tokens, even without a matching fingerprint: older nodes
-        // add none, and another node's password file may have different salts.
-        let is_of_another_node = || {
+        // A token carries a fingerprint (a keyed hash) of its user's credential, so a new password revokes the token.
+        // Nodes that share a key accept each other's access tokens even without a matching fingerprint, because older
+        // nodes add none, and another node's password file may have different salts.
+        let may_be_from_another_node = || {
             let unchanged = |file: &Arc<Passwords>| file.is_unchanged_since(user, claims.iat);
             claims.purpose == Purpose::Access
                 && (claims.password.is_none() || self.passwords.as_ref().is_some_and(unchanged))
         };
         let proof = caller.origin.proof.as_deref();
         let is_valid = proof.is_some_and(|proof| self.signer.has_fingerprint(claims, proof.as_bytes()))
-            || is_of_another_node();
+            || may_be_from_another_node();
         if claims.purpose == Purpose::Session && self.logouts.contains(claims) {
             return Err(Refusal::Invalid);
         }
-        if is_valid { Ok(caller) } else { Err(postpone(Refusal::Invalid)) }
+        if is_valid { Ok(caller) } else { Err(unavailable_if_unreadable(Refusal::Invalid)) }
     }
 
     pub(super) async fn token_caller(&self, claims: Claims) -> Result<Caller, Refusal> {
@@ -298,7 +320,7 @@ impl Guard {
         }))
     }
 
-    /// The claims of a token that ends no later than the caller's own credential.
+    /// The claims for a new token. The token expires no later than the caller's own credential.
     pub(super) fn new_claims(
         &self,
         caller: &Caller,

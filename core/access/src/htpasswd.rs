@@ -23,11 +23,14 @@ const HASH_BYTES: usize = 60;
 
 const BCRYPT_PREFIXES: [&str; 3] = ["$2a$", "$2b$", "$2y$"];
 
-/// About 50 ms of CPU time. `htpasswd -B` uses 5, current bcrypt tools 10 to 12.
+/// The default bcrypt cost, which takes about 50 ms of CPU time. `htpasswd -B` uses 5, and current bcrypt tools use 10
+/// to 12.
 const COST_USUAL: u32 = 10;
 
-/// The cost of new hashes, and of checking an unknown user if the file is empty. Simulated nodes have no secrets, and
-/// would spend an eighth of their time on hashes.
+/// The cost of new hashes, and of checking an unknown user if the file is empty.
+///
+/// Nodes in a simulation test use the lowest cost. They have no secrets, and would otherwise spend an eighth of their
+/// time on hashes.
 pub(crate) fn usual_cost() -> u32 {
     if dockless_runtime::simulation::ambient::current().is_some() { COST_MIN } else { COST_USUAL }
 }
@@ -36,6 +39,7 @@ pub(crate) fn usual_cost() -> u32 {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Htpasswd {
     hashes: HashMap<Box<str>, Box<str>>,
+    /// The hash against which unknown users are checked, so that the timing does not reveal which users exist.
     decoy: Box<str>,
 }
 
@@ -81,9 +85,11 @@ pub enum HtpasswdError {
 }
 
 impl Htpasswd {
-    /// Parses a file in any encoding and with any line ends that editors write. Empty lines and comments (`#`) are
-    /// skipped, and so are blanks around fields and a third field, as in Apache and nginx. The last line of a user
-    /// counts, as in distribution. A single invalid line makes the file invalid, so that a typing error is noticed.
+    /// Parses a password file, in any encoding and with any line endings that editors write.
+    ///
+    /// Empty lines and comments (`#`) are skipped. Blanks around fields and a third field are ignored, as in Apache and
+    /// nginx. If a user has several lines, the last one counts, as in CNCF distribution. A single invalid line makes
+    /// the file invalid, so that a typing error is noticed.
     pub fn parse(bytes: &[u8]) -> Result<Self, HtpasswdError> {
         match Self::parse_valid_lines(bytes) {
             (file, None) => Ok(file),
@@ -91,7 +97,7 @@ impl Htpasswd {
         }
     }
 
-    /// The users whose last line is valid, and the first error.
+    /// Like `parse`, but skips invalid lines. Returns the users whose last line is valid, and the first error.
     pub(crate) fn parse_valid_lines(bytes: &[u8]) -> (Self, Option<HtpasswdError>) {
         if bytes.len() > FILE_BYTES_MAX {
             return (Self::empty(), Some(HtpasswdError::TooLarge(bytes.len())));
@@ -105,7 +111,7 @@ impl Htpasswd {
         let mut seen = HashSet::new();
         let mut cost_highest = None;
         let mut first_error = None;
-        // Go backwards, so that the last line of a user counts and the first error remains.
+        // Go backwards, so that a user's last line counts, and `first_error` ends up with the earliest error.
         for (index, text) in lines.into_iter().enumerate().rev() {
             let name = text.split(':').next().unwrap_or_default().trim();
             if text.is_empty() || text.starts_with('#') || !seen.insert(name) {
@@ -176,7 +182,7 @@ fn split_line(line: usize, text: &str) -> Result<(&str, String), HtpasswdError> 
     if user.chars().any(char::is_control) {
         return Err(error("a user name has no control character"));
     }
-    // Other errors repeat the user name, and must not show a hash.
+    // Refuse a hash in the name here, because later error messages quote the name and must not show a hash.
     if BCRYPT_PREFIXES.iter().any(|prefix| user.contains(prefix)) {
         return Err(error("the user name contains a hash: write USER:HASH"));
     }

@@ -1,5 +1,5 @@
-//! Tokens in the format of CNCF distribution, which a server and a registry share by a key pair: JSON Web Tokens (RFC 7519)
-//! signed with ES256 or RS256 (RFC 7518).
+//! Bearer tokens in the format of the CNCF distribution registry: JSON Web Tokens (RFC 7519) signed with ES256 or RS256
+//! (RFC 7518). A token server signs them with its private key, and a registry verifies them with the public key.
 //!
 //! [`TokenServer`] is a server elsewhere whose tokens this node accepts. [`TokenSigner`] issues tokens for other
 //! registries.
@@ -18,7 +18,7 @@ use crate::jwt::{self, Audience, Jwt};
 use crate::scope::ScopeClaim;
 use crate::token::TOKEN_BYTES_MAX;
 
-/// How far the clocks of the two machines may differ, in seconds; as much as distribution allows.
+/// How far the clocks of the token server and this node may differ, in seconds. CNCF distribution allows the same.
 const LEEWAY: u64 = 60;
 
 /// A public key that verifies tokens.
@@ -50,6 +50,7 @@ pub struct TokenSigner {
     /// The service names of the registries for which tokens are issued.
     services: Vec<String>,
     key: EcdsaKeyPair,
+    /// The JWT header of every token, already encoded in base64url.
     header: String,
 }
 
@@ -65,12 +66,12 @@ struct Header {
     alg: String,
     #[serde(default)]
     typ: Option<String>,
-    /// The certificate of the key, by which distribution finds it.
+    /// The certificate of the signing key. CNCF distribution uses it to find the public key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     x5c: Vec<String>,
 }
 
-/// The claims of a token of another server.
+/// The claims of a token in this format, whether it comes from a token server or is issued for another registry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SharedClaims {
     pub(crate) iss: String,
@@ -142,8 +143,10 @@ impl TokenServer {
 }
 
 impl TokenSigner {
-    /// A signer for the registries called `services`. `key` is a private key on the curve P-256 (PKCS#8 or SEC 1, DER),
-    /// and `certificate` is its certificate (DER), by which registries find the public key.
+    /// A signer for the registries called `services`.
+    ///
+    /// `key` is a private key on the curve P-256 (PKCS#8 or SEC 1, DER). `certificate` is the key's certificate (DER),
+    /// which registries use to find the public key.
     ///
     /// # Errors
     /// `key` is not a P-256 private key in one of these formats.

@@ -1,5 +1,5 @@
-//! The compact form of JSON Web Tokens (RFC 7519): header, claims and signature in base64url without padding (RFC 7515,
-//! section 2), separated by dots. Keys and the checks of claims belong to the callers.
+//! The compact form of JSON Web Tokens (RFC 7519): header, claims and signature, separated by dots. Each part is in
+//! base64url without padding (RFC 7515, section 2). This module handles no keys and checks no claims; its callers do.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -32,8 +32,8 @@ impl<'a> Jwt<'a> {
         Some(Self { header, claims, signed, signature })
     }
 
-    /// Whether the header lists extensions that a recipient must understand (RFC 7515, section 4.1.11). None is
-    /// implemented, so such a token is invalid.
+    /// Whether the header lists extensions that a recipient must understand (RFC 7515, section 4.1.11). No extension is
+    /// implemented here, so such a token is invalid.
     pub(crate) fn has_critical_header(&self) -> bool {
         decode::<Map<String, Value>>(self.header.trim_end_matches('='))
             .is_some_and(|header| header.contains_key("crit"))
@@ -58,13 +58,14 @@ pub(crate) fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
-/// Reads a time such as `exp` in whole seconds. It may have a fraction (RFC 7519, section 2).
+/// Deserializes a time such as `exp`, and rounds it down to whole seconds. The time in a token may have a fraction (RFC
+/// 7519, section 2).
 pub(crate) fn seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    // The cast saturates, so a time before 1970 has long passed.
+    // The cast saturates: a time before 1970 becomes 0, which is still in the past.
     f64::deserialize(from).map(|time| time as u64)
 }
 
-/// A token with an encoded header and the JSON of its claims; `None` if `sign` fails.
+/// Builds a signed token from the already encoded `header` and the JSON of the `claims`. `None` if `sign` fails.
 pub(crate) fn encode<S: AsRef<[u8]>>(
     header: &str,
     claims: &[u8],
@@ -74,8 +75,10 @@ pub(crate) fn encode<S: AsRef<[u8]>>(
     Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(sign(signed.as_bytes())?)))
 }
 
-/// The values of a claim as text; `None` if it is missing. Dots lead into nested objects, whose names may have dots too, as
-/// in `kubernetes.io.namespace`.
+/// The values of the claim at `path`, as text; `None` if the claim is missing.
+///
+/// Dots in `path` lead into nested objects, but a key may contain dots too. For example, `kubernetes.io.namespace` is
+/// the key `namespace` in the object `kubernetes.io`.
 pub(crate) fn values(claims: &Map<String, Value>, path: &str) -> Option<Vec<String>> {
     let text = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),

@@ -1,4 +1,5 @@
-//! The key that signs tokens. Created at the first start and kept, so that tokens outlive a restart.
+//! The key that signs tokens. It is created when the node first starts and is kept on disk, so that tokens stay valid
+//! across restarts.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,15 +36,15 @@ pub enum KeyError {
     },
 }
 
-/// Reads the key in `directory`, or creates it (0600, durable). Blocks; for the start of a node.
+/// Reads the key in `directory`, or creates it durably with mode 0600. Blocks; call it while the node starts.
 pub fn open_or_create_key(runtime: &Runtime, directory: &Path) -> Result<[u8; KEY_BYTES], KeyError> {
     let path = directory.join(TOKEN_KEY_FILE);
     let disk = &*runtime.disk;
     let failed = |cause| KeyError::Io { path: path.clone(), cause };
     match read_file(disk, &path, 1024) {
         Ok(bytes) => {
-            let length = KeyError::Length { path: path.clone(), found: bytes.len() };
-            bytes.try_into().map_err(|_| length)
+            let wrong_length = KeyError::Length { path: path.clone(), found: bytes.len() };
+            bytes.try_into().map_err(|_| wrong_length)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let mut key = [0; KEY_BYTES];

@@ -15,22 +15,23 @@ use crate::caller::Caller;
 
 const FILE: &str = "last-use.json";
 
-/// A time is renewed only after this long, so that a busy robot causes few writes.
+/// A recorded time is updated only once it is this old, so that a busy client causes few writes.
 const RESOLUTION_MS: u64 = 10 * 60_000;
 
-/// Maximum number of users, and of tokens. Beyond that, the least recently used entry is evicted.
+/// Maximum number of entries in each of the two maps (users and tokens). Beyond that, the least recently used entries
+/// are evicted.
 const ENTRIES_MAX: usize = 100_000;
 
-/// Size limit of the file: more than a full table with the longest names needs.
+/// Size limit of the file. Full maps with the longest possible names still fit.
 const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// Times in milliseconds since 1970.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UseTimes {
-    /// By name. A personal token counts for its user too.
+    /// The last use of each user, by name. Using a personal token also counts as a use of its user.
     pub users: BTreeMap<String, u64>,
-    /// By token id, including the tokens of robots.
+    /// The last use of each token, by id. This includes the tokens of robots (machine accounts).
     pub tokens: BTreeMap<String, u64>,
 }
 
@@ -45,7 +46,7 @@ impl UseTimes {
         }
     }
 
-    /// The times of those users and tokens that `wanted` has.
+    /// The times of the users and tokens that are keys in `wanted`. The values in `wanted` are ignored.
     fn of(&self, wanted: &Self) -> Self {
         let pick = |known: &BTreeMap<String, u64>, wanted: &BTreeMap<String, u64>| {
             wanted.keys().filter_map(|key| Some((key.clone(), *known.get(key)?))).collect()
@@ -58,12 +59,14 @@ impl UseTimes {
 #[derive(Default)]
 pub struct LastUses {
     times: RwLock<UseTimes>,
+    /// Whether a time has changed since the file was last written.
     is_changed: AtomicBool,
-    /// Whether the file was read. Held while it is read or written.
+    /// Whether the file has been read. The lock is held while the file is read or written.
     is_loaded: Mutex<bool>,
 }
 
 impl LastUses {
+    /// Records that the caller's user and login token were used at `now_ms`.
     pub(crate) fn note(&self, caller: &Caller, now_ms: u64) {
         let user = caller.user();
         let token = caller.login_token();
@@ -88,12 +91,12 @@ impl LastUses {
         self.is_changed.store(true, Ordering::Relaxed);
     }
 
-    /// The times of those users and tokens that `wanted` has.
+    /// The times of the users and tokens that are keys in `wanted`. The values in `wanted` are ignored.
     pub fn of(&self, wanted: &UseTimes) -> UseTimes {
         self.times.read().of(wanted)
     }
 
-    /// Reads the file in the directory `data` on the first call, and writes it if a time has changed.
+    /// Writes the times to the file in the directory `data` if any has changed. The first call loads that file first.
     pub async fn synchronize(self: &Arc<Self>, runtime: &Runtime, data: &Path) {
         let this = self.clone();
         let disk = runtime.disk.clone();

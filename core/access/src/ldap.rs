@@ -31,14 +31,17 @@ use crate::secret_file::SecretSource;
 /// Maximum number of concurrent connections. Each serves one request, which takes a few milliseconds.
 const CONNECTIONS_MAX: usize = 16;
 
-/// Maximum number of connections per person, whose entry may be slow, and of people for whom that is tracked.
+/// Maximum number of concurrent connections per person, so that one slow entry cannot occupy all connections.
 const CONNECTIONS_PER_PERSON: usize = 2;
+/// Maximum number of people whose connections are counted.
 const PEOPLE_MAX: usize = 4_096;
 
-/// Time limit for a request to get a permit and to move on to further servers. docker gives up after 15 s.
+/// How long a request may wait for a connection permit. After this time it also tries no further server. docker gives
+/// up after 15 s.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How long requests fail at once after all servers have failed, so that they do not queue up behind timeouts.
+/// After all servers have failed, requests fail immediately for this long, so that they do not queue up behind
+/// timeouts.
 const OUTAGE_HOLDS: Duration = Duration::from_secs(2);
 
 /// The longest user name and password that are sent, in bytes. Active Directory allows 256 characters for each.
@@ -60,19 +63,19 @@ const RECHECK_EVERY: Duration = Duration::from_secs(5);
 /// Where the directory is, and how to read it.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Addresses with `ldaps://` or `ldap://`, of servers that have the same entries.
+    /// The `ldaps://` or `ldap://` addresses of the servers. All servers must have the same entries.
     pub servers: Vec<String>,
     /// Certificates in PEM format that are trusted besides those of the system.
     pub ca: Option<Vec<u8>>,
     /// The DN and password with which the node searches; `None` for anonymous searches.
     pub login: Option<(String, SecretSource)>,
-    /// The DN below which people are.
+    /// The base DN of searches for people.
     pub user_base: String,
     /// The attribute with the name that people log in with.
     pub name_attribute: String,
-    /// A further condition for people.
+    /// An additional filter that the entries of people must match.
     pub user_filter: Option<String>,
-    /// The DN below which groups are.
+    /// The base DN of searches for groups.
     pub group_base: String,
     /// The filter that finds a person's groups. `{dn}` and `{user}` stand for the person's DN and name.
     pub group_filter: String,
@@ -89,7 +92,7 @@ pub(crate) enum Query<'a> {
     Login { name: &'a str, password: &'a str },
     /// Who has this name?
     Name(&'a str),
-    /// Who has this [`Person::subject`]?
+    /// Who has this [`Person::subject`], which is the id or the DN of an entry?
     Subject(&'a str),
 }
 
@@ -116,7 +119,7 @@ pub struct Ldap {
     tls: Arc<TlsConfig>,
     permits: Semaphore,
     permits_by_person: Lru<String, Arc<Semaphore>>,
-    /// The position of the server that is asked first: the one after the last that failed.
+    /// The index of the server that is asked first. When a server fails, the index moves to the next server.
     preferred: AtomicUsize,
     /// When all servers last failed, by the monotonic clock; `None` if one has answered since.
     failed_at: Mutex<Option<Duration>>,
@@ -223,8 +226,8 @@ impl Ldap {
         Err(Refusal::Unavailable(OUTAGE))
     }
 
-    /// Logs in at each server, and searches below `user_base`. Returns each server's address, with the error if it
-    /// failed.
+    /// Tests each server by logging in and searching below `user_base`. Returns each server's address, with the error
+    /// if its test failed.
     pub async fn test(&self) -> Vec<(String, Option<String>)> {
         let test = |server| async move {
             let asking = Box::pin(Server::ask(server, self, Query::Name("dockless-connection-test")));
@@ -255,8 +258,10 @@ impl Ldap {
     }
 }
 
-/// Whether a name or password is safe to send. An empty password makes a bind anonymous, so it succeeds (RFC 4513,
-/// section 5.1.2), and some servers cut a string at a NUL byte.
+/// Whether a name or password is safe to send.
+///
+/// An empty password is unsafe, because it makes the bind anonymous, and an anonymous bind succeeds (RFC 4513, section
+/// 5.1.2). A NUL byte is unsafe, because some servers cut the string there.
 fn can_be_sent(text: &str) -> bool {
     (1..=TEXT_BYTES_MAX).contains(&text.len()) && !text.contains('\0')
 }

@@ -1,4 +1,4 @@
-//! Password checks: a limited number at once, with a cache of successful logins.
+//! Checks passwords against bcrypt hashes. Limits the number of concurrent checks, and caches successful logins.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,11 +12,13 @@ use tokio::sync::Semaphore;
 use crate::error::Refusal;
 use crate::settings::Settings;
 
-/// The most successful logins in the cache, at about 80 bytes each. Larger than the number of users in a password file.
+/// Maximum number of successful logins in the cache, at about 80 bytes each. A password file holds fewer users than
+/// this.
 const REMEMBERED_MAX: usize = 16_384;
 
-/// The most logins that may wait. At a tenth of a second each and four at once, the last one waits about six seconds.
-/// Further logins are refused.
+/// Maximum number of waiting logins. Further logins are refused.
+///
+/// If a check takes a tenth of a second and four run at once, the last login waits about six seconds.
 const WAITING_MAX: usize = 256;
 
 /// A hash over user, stored hash and password.
@@ -27,6 +29,7 @@ pub(super) struct Logins {
     runtime: Runtime,
     permits: Arc<Semaphore>,
     waiting: AtomicUsize,
+    /// The successful logins, each with the monotonic time at which its cache entry expires.
     remembered: Lru<Key, Duration>,
     remember_for: Duration,
     salt: Hmac<Sha256>,
@@ -68,8 +71,8 @@ impl Logins {
         let hash = hash.to_owned();
         let password = password.to_owned();
         let compare = move || {
-            // Released when the check is over, not when the client disconnects. Otherwise clients that disconnect at
-            // once could start any number of checks.
+            // Hold the permit until the check is over, even if the client disconnects. Otherwise clients that
+            // disconnect immediately could start any number of checks.
             let _permit = permit;
             bcrypt::verify(password, &hash).unwrap_or(false)
         };
@@ -108,6 +111,7 @@ struct Place<'a>(&'a AtomicUsize);
 impl<'a> Place<'a> {
     fn take(waiting: &'a AtomicUsize) -> Option<Self> {
         let taken = waiting.fetch_add(1, Ordering::AcqRel);
+        // Create the place even if the queue is full, because dropping it undoes the increment.
         let place = Self(waiting);
         (taken < WAITING_MAX).then_some(place)
     }

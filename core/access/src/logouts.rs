@@ -1,5 +1,7 @@
-//! Sessions that were ended before their expiry. They are kept in the row `logout/USER`, so that a logout survives a restart
-//! and counts on all members of a cluster or swarm.
+//! Records the browser sessions that were ended by a logout before they expired.
+//!
+//! They are kept in the account store under the key `logout/USER`. A logout therefore survives a restart, and applies
+//! on all nodes that share their accounts.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,10 +15,13 @@ use crate::token::Claims;
 /// How long a browser stays logged in: a working day.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
-/// Maximum number of ended sessions listed per user. Beyond that, the oldest entry is dropped, and all sessions issued
-/// up to its time end.
+/// Maximum number of ended sessions listed per user.
+///
+/// Beyond that, the oldest entry is dropped. To keep that session invalid, all sessions that were issued no later than
+/// it are ended as well.
 const LISTED_MAX: usize = 64;
 
+/// The ended sessions of one user.
 #[derive(Default, Serialize, Deserialize)]
 struct Ended {
     /// Issue time and id of each session, oldest first.
@@ -56,6 +61,7 @@ impl Logouts {
             if ended.contains(session) {
                 return Ok(());
             }
+            // Forget the sessions that have expired anyway.
             ended.sessions.retain(|(issued, _)| issued + SESSION_LIFETIME.as_secs() > now_s);
             ended.sessions.push((session.iat, session.jti.clone()));
             ended.sessions.sort();
@@ -63,6 +69,7 @@ impl Logouts {
                 let (oldest_issued_s, _) = ended.sessions.remove(0);
                 ended.before_s = ended.before_s.max(oldest_issued_s + 1);
             }
+            // The change returns `false` if the row was written concurrently. The loop then tries again.
             if store.change(vec![RowChange { key, before, after: Some(encode(ended)) }]).await? {
                 return Ok(());
             }
@@ -87,6 +94,7 @@ fn key(session: &Claims) -> String {
     format!("logout/{}", session.sub.as_deref().unwrap_or_default())
 }
 
+/// The stored text of a row (`None` if the row does not exist), and its decoded content.
 fn read(store: &dyn AccountStore, key: &str) -> Result<(Option<String>, Ended), RowError> {
     let row = store.row(key)?;
     let ended = row.as_deref().map(|row| decode(key, row)).transpose()?;

@@ -1,21 +1,25 @@
-//! Merges the rows that the members of a swarm share, without a leader, a clock or I/O.
+//! Merges the accounts and settings that the members of a swarm (a group of peer nodes) share. The merge needs no
+//! leader, no clock and no I/O.
 //!
 //! A row is a key and value in the ledger, the node's metadata store. Each shared row has a record, a [`VersionedRow`]
 //! with the versions of its fields. Records are merged, and a [`Table`] derives the rows from them. Members with the
 //! same records have the same rows, in whatever order the records arrived.
 //!
-//! That holds because a record also knows which writes it has seen. In a merge, a version is dropped only if the other
-//! record has seen it and replaced it. Writes that did not know of each other both stay, and one fixed rule for each
-//! field chooses among them when the row is derived.
+//! The order does not matter, because a record also knows which writes it has seen. In a merge, a version is dropped
+//! only if the other record has seen that version and replaced it. Concurrent writes both stay. When the row is
+//! derived, a fixed rule for each field chooses among them.
 //!
-//! Example: while two members are apart, one changes the password of `alice`, and the other makes her an administrator.
-//! These are two fields of the record `account/alice`, so she ends up with both changes on both members.
+//! Example: while two members cannot reach each other, one changes the password of `alice`, and the other makes her an
+//! administrator. These are two fields of the record `account/alice`, so she ends up with both changes on both members.
+//!
+//! The table shows which rows are derived from each kind of record. A `withheld/` row lists the repositories that only
+//! administrators can reach, because two accounts were created with the same name.
 //!
 //! | record | rows | fields |
 //! | --- | --- | --- |
 //! | `account/NAME` | `user/NAME`, `organisation/NAME`, `withheld/NAME` | `id/ID` for each account that had the name, and `ID/FIELD` |
-//! | `settings/LIST/ID` of a rule | the row with that key | one with the text of the row, and one for each part that was edited |
-//! | any other key | the row with that key | one, with the text of the row |
+//! | `settings/LIST/ID` of a rule | the row with that key | the text of the row, and one field for each edited part |
+//! | any other key | the row with that key | a single field with the text of the row |
 
 mod account;
 mod adoption;
@@ -49,12 +53,15 @@ const SETTINGS: &str = RowKind::Setting.prefix();
 const KEY: &str = RowKind::Key.prefix();
 const JOB: &str = RowKind::Job.prefix();
 const RULE_ORDER: &str = RowKind::RuleOrder.prefix();
+/// The kinds of rows that count as a node's own accounts and settings.
 const OWN_STATE: [RowKind; 5] =
     [RowKind::User, RowKind::Organisation, RowKind::Token, RowKind::Public, RowKind::Setting];
 const RULES: &str = "settings/access.rules/";
 
-/// The key of an access rule that grants nothing. The row exists while a merge has removed all rules although no single
-/// writer removed the last rule. Without any rule, the users of a password file could do everything.
+/// The key of an access rule that grants nothing.
+///
+/// Without any rule, the users of a password file could do everything. Concurrent removals can leave no rule, although
+/// no single writer removed the last one. This row exists only in that case.
 const FALLBACK_RULE: &str = "settings/access.rules/fallback";
 
 /// The text of the fallback rule. It matches nobody, because no user name contains a colon.
@@ -66,7 +73,7 @@ pub fn is_shared(key: &str) -> bool {
     RowKind::of(key).is_some_and(RowKind::is_shared)
 }
 
-/// Whether a node with this row has accounts or settings of its own.
+/// Whether this row shows that a node has accounts or settings of its own.
 pub fn is_own_state(key: &str) -> bool {
     RowKind::of(key).is_some_and(|kind| OWN_STATE.contains(&kind)) && key != LOGINS_ROW
 }
@@ -74,6 +81,7 @@ pub fn is_own_state(key: &str) -> bool {
 /// Whether a ledger has accounts or settings of its own.
 pub fn has_own_state(view: &View) -> Result<bool, LedgerError> {
     for kind in OWN_STATE {
+        // Read two rows, because one of them may be `LOGINS_ROW`, which does not count.
         if view.accounts(kind.prefix(), None, 2)?.iter().any(|(key, _)| is_own_state(key)) {
             return Ok(true);
         }

@@ -1,4 +1,5 @@
-//! Reserved namespaces: first components of repository names with a special meaning, and which patterns apply to them.
+//! Reserved namespaces: first components of repository names that have a special meaning, such as `volumes/`. In some
+//! of them, a rule applies only if its pattern spells out the namespace.
 
 use crate::pattern::Pattern;
 
@@ -7,7 +8,7 @@ use crate::pattern::Pattern;
 pub enum Namespace {
     /// Volumes and their snapshots.
     Volumes,
-    /// The buckets of object storage.
+    /// The buckets of the S3-compatible object storage.
     Buckets,
     /// Encrypted images, served decrypted.
     Decrypted,
@@ -57,8 +58,9 @@ impl Namespace {
         }
     }
 
-    /// Whether rules of a kind apply here only if their pattern begins with [`Namespace::prefix`]. Whoever writes `**`
-    /// thinks of images, and these namespaces hold the data of applications.
+    /// Whether rules of this kind apply to the namespace only if their pattern begins with [`Namespace::prefix`].
+    ///
+    /// Somebody who writes `**` has images in mind, but volumes and buckets hold the data of applications.
     pub(crate) fn must_be_named(self, kind: RuleKind) -> bool {
         match self {
             Self::Volumes => kind != RuleKind::Immutability,
@@ -72,7 +74,7 @@ impl Namespace {
         Self::ALL.into_iter().find(|namespace| repository.starts_with(namespace.prefix()))
     }
 
-    /// The namespace with the name of an account.
+    /// The reserved namespace that is called `name`, if there is one. `name` has no slash, like the name of an account.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|namespace| namespace.prefix().strip_suffix('/') == Some(name))
     }

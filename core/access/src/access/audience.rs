@@ -1,4 +1,7 @@
 //! Who can pull from a repository.
+//!
+//! The namespace of a repository is the first component of its name. The user or organisation of that name owns the
+//! repository. A robot is a token with a user name of its own. `Directory` is a snapshot of all accounts.
 
 use dockless_oci::RepositoryName;
 use schemars::JsonSchema;
@@ -59,7 +62,9 @@ impl Access {
         let directory = guard.accounts.current().await;
         let name = repository.as_str();
         let rules = self.rules.load();
+        // The user `None` is an anonymous caller.
         let by_configuration = rules.policy.allows(None, name, Action::Pull);
+        // `policy` applies to the users of the password file, and `account_policy` to all other users.
         let for_users = if guard.passwords.is_some() { &rules.policy } else { &rules.account_policy };
         let visibility = if by_configuration || directory.public.allows(name, Action::Pull) {
             Visibility::Public
@@ -73,10 +78,12 @@ impl Access {
     }
 }
 
+/// The users, groups and robots that have a pull permission of their own, each with the source of that permission.
 fn readers(guard: &Guard, directory: &Directory, repository: &str) -> Vec<Reader> {
     let namespace = namespace_of(repository);
     let now_ms = guard.accounts.now_ms();
     let mut found = Vec::new();
+    // Check whether the namespace belongs to an enabled user of the same name.
     if directory.owns(namespace, namespace) && directory.user(namespace).is_some() {
         found.push((namespace.to_owned(), "owner"));
     }

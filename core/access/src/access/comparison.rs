@@ -1,4 +1,7 @@
-//! Who would gain or lose which permissions under other rules and accounts.
+//! Computes who would gain or lose which permissions if the rules and accounts were changed.
+//!
+//! Accounts are stored as rows (keys with text values), and `Directory` is a snapshot of them. A robot is a token with
+//! a user name of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use crate::rows::record::{Role, Token, User, decode, encode};
 use crate::rows::store::{RowError, Rows};
 use crate::rules::AccessRules;
 
-/// Maximum number of (user, repository) pairs to compare. This many take about a second.
+/// Maximum number of (user, repository) pairs to compare. Comparing this many pairs takes about a second.
 const PAIRS_MAX: usize = 1_000_000;
 
 /// A change in the permissions of one user, robot or class of callers.
@@ -47,7 +50,7 @@ pub enum Difference {
 pub struct Comparison {
     /// A change that applies to everybody, or to all users, is not repeated for each user.
     pub changes: Vec<AccessChange>,
-    /// The number of users whose grants changed, but whose repositories were not compared because of the limit.
+    /// The number of users whose grants changed, but who were skipped because `PAIRS_MAX` was exceeded.
     pub unchecked: usize,
 }
 
@@ -83,6 +86,7 @@ impl Side {
         known.unwrap_or_else(|| accounts.anonymous_caller(directory))
     }
 
+    /// The names of all users with an account and of all robots.
     fn names(&self) -> impl Iterator<Item = String> {
         let robots = self.directory.tokens.values().filter(|token| token.record.robot);
         self.directory.users.keys().cloned().chain(robots.map(|token| token.record.user()))
@@ -136,15 +140,16 @@ fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]
             comparison.changes.push(change(new.is_administrator(), Difference::Administrator));
             continue;
         }
-        let is_group = [ANONYMOUS, AUTHENTICATED].contains(&name);
-        let is_alike = || {
+        // A class of callers is either everybody or all users.
+        let is_class = [ANONYMOUS, AUTHENTICATED].contains(&name);
+        let has_same_grants = || {
             old.user() == new.user()
                 && old.own_grants(&before.rules.account_policy) == new.own_grants(&after.rules.account_policy)
         };
-        if !is_group && is_alike() {
+        if !is_class && has_same_grants() {
             continue;
         }
-        if !is_group && pairs > PAIRS_MAX {
+        if !is_class && pairs > PAIRS_MAX {
             comparison.unchecked += 1;
             continue;
         }
@@ -160,7 +165,7 @@ fn compare(before: &Side, after: &Side, file: &Htpasswd, repositories: &[String]
                 }
                 let fact = (repository, action, is_gain);
                 let is_unreported =
-                    if is_group { common_changes.insert(fact) } else { !common_changes.contains(&fact) };
+                    if is_class { common_changes.insert(fact) } else { !common_changes.contains(&fact) };
                 if !is_unreported {
                     continue;
                 }
@@ -199,6 +204,7 @@ pub fn without_secrets(key: &str, text: &str) -> Option<String> {
     match RowKind::of(key)? {
         RowKind::User => {
             let user: User = decode(key, text).ok()?;
+            // Replace the hash with an empty string, so that the row still shows that the user has a password.
             Some(encode(User { password: user.password.as_ref().map(|_| String::new()), ..user }))
         }
         RowKind::Token => {

@@ -1,4 +1,4 @@
-//! Maps users of the identity provider to accounts.
+//! Maps users of the OpenID identity provider to accounts. `Directory` is a snapshot of all accounts, not LDAP.
 //!
 //! Issuer and subject identify the account. The user's name matters only at the first login, and never grants
 //! permissions that were meant for somebody else.
@@ -37,7 +37,8 @@ impl ProvenUser {
         )
     }
 
-    /// Checks that an existing account is waiting for the first login of this user.
+    /// Checks that this user may take over the existing account `name` at the first login. An administrator must have
+    /// prepared the account, so that it has no password or identity yet.
     fn claim(&self, name: &str, account: &User, is_administrator: bool) -> Result<()> {
         if account.identity.as_ref().is_some_and(|known| known.subject == self.identity.subject) {
             let why = format!(
@@ -48,6 +49,7 @@ impl ProvenUser {
         if !account.is_prepared() {
             return Err(AccountError::Exists(self.refusal(&format!("there is another user {name} here"))));
         }
+        // A name from an address in an arbitrary domain is not enough proof for an administrator's account.
         let is_proven = match self.proof {
             NameProof::Verified => true,
             NameProof::AnyDomain => !is_administrator,
@@ -65,8 +67,10 @@ impl ProvenUser {
 }
 
 impl Access {
-    /// Logs in a user whom the provider knows. `has_repositories` tells whether there are repositories below
-    /// [`ProvenUser::account_name`]; it is awaited only at a first login.
+    /// Logs in a user whom the provider has authenticated.
+    ///
+    /// `has_repositories` tells whether there are repositories below [`ProvenUser::account_name`]. It is awaited only
+    /// at a first login.
     pub async fn log_in_proven(
         &self,
         user: &ProvenUser,
@@ -87,7 +91,9 @@ impl Access {
                 "you are in none of `openid.allowed_groups`. The provider names these: {groups}"
             ))
         };
+        // The time at which the provider reported the groups.
         let groups_ms = (!user.groups.is_empty()).then(|| guard.accounts.now_ms());
+        // Skip the lookup for a known user, because only a first login uses the result.
         let has_repositories = is_known || has_repositories.await;
         let file = guard.file().await;
         let decide = |directory: &Directory| {
@@ -102,6 +108,7 @@ impl Access {
                 groups_ms,
                 ..account
             };
+            // Refuse if a different person has this name in the password file.
             if account.is_shadowed(file.hash(&name).is_some()) {
                 return Err(AccountError::Exists(
                     user.refusal(&format!("there is another user {name} here")),
@@ -112,7 +119,8 @@ impl Access {
             }
             Ok((vec![(format!("{USER}{name}"), Some(encode(account)))], name))
         };
-        // A refused login is recorded too, so that the user's tokens lose the former groups.
+        // Update an existing account even if the user is no longer admitted, so that the user's tokens lose the former
+        // groups.
         let name = guard.accounts.update(decide).await?;
         if !is_admitted {
             return Err(excluded());
@@ -120,10 +128,11 @@ impl Access {
         guard.known(&name, None).await.map_err(|_| AccountError::Denied(format!("{name} may not log in")))
     }
 
-    /// Links the provider's user `subject` to `name`, an account or a user of the password file. `None` unlinks.
+    /// Links the provider's user `subject` to the local user `name`, who has an account or is in the password file. If
+    /// `subject` is `None`, removes the link.
     ///
-    /// Tokens and memberships stay, and sessions end. The subject `ldap:NAME` means a user of the LDAP directory, whose
-    /// password replaces that of the account.
+    /// The user's tokens and memberships stay, but the sessions end. The subject `ldap:NAME` means a user of the LDAP
+    /// directory. The LDAP password then replaces the account's password.
     pub async fn link(&self, caller: &Caller, name: &str, subject: Option<&str>) -> Result<()> {
         require_administrator(caller)?;
         require_lasting(caller, name)?;
@@ -132,12 +141,13 @@ impl Access {
             Some(subject) => Some(Box::pin(self.identity(subject)).await?),
             None => None,
         };
-        let is_of_ldap = identity.as_ref().is_some_and(Identity::is_of_ldap);
-        if is_of_ldap {
+        let is_ldap_identity = identity.as_ref().is_some_and(Identity::is_of_ldap);
+        if is_ldap_identity {
             let consequence = "could log in without the LDAP directory: remove that line first";
             guard.accounts.check_not_in_file(name, consequence).await?;
         }
         let links_file_user = identity.is_some() && guard.file().await.hash(name).is_some();
+        // A new random link id ends the user's sessions.
         let link_id = Some(hex_id(&*guard.runtime.entropy, 8));
         let decide = |directory: &Directory| {
             let linked = identity.as_ref().and_then(|identity| self.linked(directory, identity));
@@ -156,16 +166,16 @@ impl Access {
             if identity.is_none() && account.identity.is_none() {
                 return Ok((Vec::new(), ()));
             }
-            // Refuse if the account is somebody else's: that person's tokens would get the rights of the password
-            // file's user.
+            // Refuse if the account belongs to a different person than the user in the password file. That person's
+            // tokens would otherwise get the permissions of the user in the file.
             if account.is_shadowed(links_file_user) && linked.is_none() {
                 let why =
                     format!("somebody else has the account {name}: first run `dockless user rm {name}`");
                 return Err(AccountError::Exists(why));
             }
-            let file_user = (account.file_user || links_file_user) && !is_of_ldap;
+            let file_user = (account.file_user || links_file_user) && !is_ldap_identity;
             let account = User {
-                password: if is_of_ldap { None } else { account.password.clone() },
+                password: if is_ldap_identity { None } else { account.password.clone() },
                 identity: identity.clone(),
                 link_id: link_id.clone(),
                 file_user,
@@ -178,6 +188,7 @@ impl Access {
         guard.accounts.update_confirmed(decide).await
     }
 
+    /// Resolves a subject that an administrator has entered: `ldap:NAME`, or the provider's `sub` claim.
     async fn identity(&self, subject: &str) -> Result<Identity> {
         let ldap = self.rules.load().ldap.clone();
         if let Some(ldap) = ldap
@@ -197,7 +208,8 @@ impl Access {
         Ok(Identity { issuer, subject: subject.to_owned(), entry: None })
     }
 
-    /// The account with this identity, or else with this subject at a former address of the provider.
+    /// The account that is linked to this identity. If there is none, looks for the same subject at the former
+    /// addresses of the provider.
     fn linked<'a>(&self, directory: &'a Directory, identity: &Identity) -> Option<(&'a String, &'a User)> {
         let rules = self.rules.load();
         std::iter::once(&identity.issuer).chain(&rules.settings.former_issuers).find_map(|issuer| {
@@ -233,6 +245,8 @@ impl Access {
         if !rules.settings.create_users {
             return Err(denied(&format!("there is no account {name}")));
         }
+        // Refuse a name that already has repositories, has another purpose, or is mentioned in settings or
+        // organisations. The new account would get what was meant for somebody else.
         if has_repositories || is_reserved(&rules, directory, &name) || is_promised(&rules, directory, &name)
         {
             return Err(denied(&format!("the name {name} is reserved here")));

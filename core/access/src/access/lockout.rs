@@ -1,4 +1,4 @@
-//! Whether other rules would leave the node without an administrator.
+//! Checks whether new access rules would leave the node without an administrator.
 
 use std::sync::Arc;
 
@@ -20,10 +20,12 @@ impl Access {
     }
 }
 
+/// Whether any administrator could log in under `rules`, with an account or through the password file.
 async fn has_administrator(guard: &Guard, rules: Arc<AccessRules>) -> Result<bool> {
     if !rules.required {
         return Ok(false);
     }
+    // Read the stored accounts through a temporary `Accounts` that applies `rules`.
     let accounts = Accounts::new(guard.runtime.clone(), Arc::new(ArcSwap::new(rules.clone())), None);
     if let Some(store) = guard.accounts.store.get() {
         accounts.connect(store.clone());
@@ -31,5 +33,6 @@ async fn has_administrator(guard: &Guard, rules: Arc<AccessRules>) -> Result<boo
     let file = guard.file().await;
     let directory = accounts.try_current().await?;
     let in_file = rules.settings.administrators.iter().filter(|name| file.hash(name).is_some());
+    // `None` means that no change of a user is assumed.
     Ok(accounts.has_administrator(&directory, &Vec::from_iter(in_file.cloned()), None))
 }

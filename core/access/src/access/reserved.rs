@@ -1,12 +1,15 @@
 //! Finds the accounts and rules that collide with a reserved namespace.
+//!
+//! A reserved namespace is a first component of repository names that has a special meaning, such as `volumes/`. In
+//! some of these namespaces, a wildcard pattern applies only if it spells out the namespace.
 
 use super::Access;
 use crate::namespace::{Namespace, RuleKind};
 use crate::pattern::Pattern;
 
 impl Access {
-    /// Warnings for the operator about users with a reserved name, and about wildcards that match one of `repositories`
-    /// but do not apply to it.
+    /// Warnings for the operator. They report users who have a reserved name, and wildcard patterns that match one of
+    /// `repositories` but do not apply to it because of its namespace.
     pub async fn namespace_warnings(&self, repositories: &[String]) -> Vec<String> {
         let Some(guard) = self.guard() else { return Vec::new() };
         let directory = guard.accounts.current().await;
@@ -43,6 +46,7 @@ impl Access {
     }
 }
 
+/// The warning about a user whose name is that of a reserved `namespace`.
 fn about_user(name: &str, namespace: Namespace) -> String {
     let effect = if namespace.must_be_named(RuleKind::UserAccess) {
         "has no permissions there"

@@ -1,9 +1,12 @@
-//! Whether a change of a user would leave the node without an administrator.
+//! Checks whether a change to a user would leave the node without an administrator.
+//!
+//! Users come from the accounts (`Directory` is a snapshot of them) or from the password file. The parameter `in_file`
+//! always lists the configured administrators who are in the password file.
 
 use super::{AccountError, Accounts, Directory, Result, User};
 use crate::{Caller, Principal, Settings};
 
-/// A user's name, and the record after a change; `None` if the change removes the user.
+/// A planned change: the user's name and the new record. The record is `None` if the change removes the user.
 type Changed<'a> = (&'a str, Option<&'a User>);
 
 impl Accounts {
@@ -14,7 +17,7 @@ impl Accounts {
         !has_others && self.try_current().await.is_ok_and(|directory| directory.users.is_empty())
     }
 
-    /// Whether no administrator could log in without this user.
+    /// Whether disabling this user would leave no administrator who can log in.
     pub async fn is_last_administrator(&self, name: &str) -> bool {
         let directory = self.current().await;
         let in_file = self.administrators_in_file().await;
@@ -35,7 +38,8 @@ impl Accounts {
         found
     }
 
-    /// Refuses a change after which no administrator could log in. Only the operator may make it.
+    /// Refuses a change after which no administrator could log in. Only the operator, who uses the node's admin socket
+    /// (`Principal::Owner`), may make such a change.
     pub(super) fn keep_an_administrator(
         &self,
         directory: &Directory,
@@ -64,6 +68,7 @@ impl Accounts {
             && !self.has_administrator(directory, in_file, Some(changed))
     }
 
+    /// Whether any administrator can log in. If `changed` is given, answers as if that change had been made.
     pub(crate) fn has_administrator(
         &self,
         directory: &Directory,
@@ -93,7 +98,8 @@ impl Accounts {
         false
     }
 
-    /// Whether an account is enabled, and has a password or an external identity that is admitted.
+    /// Whether an account is enabled and has a way to log in: a password, or an OpenID or LDAP identity that the
+    /// settings still admit.
     fn can_log_in(&self, settings: &Settings, user: &User) -> bool {
         if user.disabled {
             return false;

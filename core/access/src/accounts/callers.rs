@@ -1,4 +1,7 @@
 //! Builds the `Caller` of a user, robot or anonymous client from the accounts and the access rules.
+//!
+//! A robot is a token with its own user name and permissions. `Directory` is a snapshot of all accounts, and `Htpasswd`
+//! is the password file.
 
 use super::Accounts;
 use crate::caller::{AccountRights, Caller, LoginToken};
@@ -6,6 +9,8 @@ use crate::htpasswd::Htpasswd;
 use crate::rows::directory::{Directory, ReadToken};
 
 impl Accounts {
+    /// The caller for the robot `token`. `login` is `None` if only the permissions are needed, and nobody has logged
+    /// in.
     pub(crate) fn robot_caller(
         &self,
         directory: &Directory,
@@ -32,7 +37,8 @@ impl Accounts {
             return None;
         }
         let rules = self.rules.load();
-        // `proof` changes with the password or the linked identity, which revokes the tokens issued before.
+        // `proof` changes with the password or the linked identity, and such a change revokes the tokens issued before.
+        // `policy` is the rule set for users of the password file, and `account_policy` is the one for all other users.
         let (policy, mut proof, administrator) = match (file.hash(user), directory.user(user)) {
             (Some(hash), _) => (&rules.policy, hash.to_owned(), false),
             (None, Some(account)) => {

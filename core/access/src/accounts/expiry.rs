@@ -1,4 +1,6 @@
-//! Robots that expire: the warning before, the refusal after, and their renewal.
+//! Handles the expiry of robots: warns before they expire, explains the refusal afterwards, and renews them.
+//!
+//! A robot is a token with its own user name (`OWNER+NAME`) and its own permissions.
 
 use dockless_runtime::{Problem, ProblemKind};
 
@@ -6,7 +8,7 @@ use super::{AccountError, Accounts, Directory, NewToken, Result, Token, TokenReq
 use crate::caller::Caller;
 use crate::secret;
 
-/// For how long before and after its expiry a robot is reported as a problem: a week.
+/// A robot is reported as a problem for this long before and after its expiry: a week.
 const WARNED_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// Maximum number of robots that the problem names.
@@ -36,7 +38,8 @@ fn time(unix_ms: u64) -> String {
 }
 
 impl Directory {
-    /// Why the token with this id and secret is refused, if it has expired.
+    /// The message that explains that the token `id` has expired. `None` if it has not expired, or if `token` is not
+    /// its secret.
     pub(crate) fn expiry(&self, id: &str, token: &str, now_ms: u64) -> Option<String> {
         let record = &self.tokens.get(id)?.record;
         if record.hash != secret::hash(token) {
@@ -56,7 +59,7 @@ impl Directory {
 }
 
 impl Accounts {
-    /// The problem of the robots that [expire soon](Token::expires_soon), if there are any.
+    /// A warning that lists the robots that [expire soon](Token::expires_soon), if there are any.
     pub async fn expiring_robots(&self) -> Option<Problem> {
         let directory = self.current().await;
         let now_ms = self.now_ms();

@@ -1,4 +1,5 @@
-//! Evaluates a user's OpenID or LDAP groups: whether they are still valid, admit the user, or make an administrator.
+//! Evaluates a user's OpenID or LDAP groups. The groups can expire, and they decide whether the user may log in and
+//! whether the user is an administrator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,6 +12,7 @@ impl Accounts {
     /// The user's groups; empty if they have expired or the user has no external identity.
     pub fn groups_of<'a>(&self, user: &'a User) -> &'a BTreeSet<String> {
         static NONE: BTreeSet<String> = BTreeSet::new();
+        // `groups_ms` is when the groups were recorded. Without that time, they count as very old.
         let age = || Duration::from_millis(self.now_ms().saturating_sub(user.groups_ms.unwrap_or(0)));
         let are_valid = user.identity.is_some()
             && self.rules.load().group_rules(user).valid_for.is_none_or(|limit| age() < limit);
@@ -24,11 +26,14 @@ impl Accounts {
             .group_rules(user)
             .administrators
             .iter()
+            // `Case` decides whether the comparison of group names ignores case.
             .any(|group| Case::of(user).finds(self.groups_of(user), group))
     }
 
-    /// Whether a user who has only an external login is refused: the user is in no allowed group, or comes from an LDAP
-    /// directory that is no longer configured.
+    /// Whether the user is locked out. This concerns only users whose sole login is through OpenID or LDAP.
+    ///
+    /// Such a user is locked out if the user is in no allowed group, or comes from an LDAP directory that is no longer
+    /// configured.
     pub(crate) fn is_excluded(&self, user: &User) -> bool {
         let rules = self.rules.load();
         let has_only_external_login = user.identity.is_some() && user.password.is_none() && !user.file_user;

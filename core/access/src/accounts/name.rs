@@ -1,4 +1,6 @@
-//! Names of users, organisations, teams and robots.
+//! Validates the names of users, organisations, teams and robots, and derives account names for OpenID and LDAP users.
+//!
+//! A user or organisation owns the namespace of its name: the repositories below `NAME/`.
 
 use dockless_oci::Digest;
 use dockless_oci::RepositoryName;
@@ -17,7 +19,7 @@ pub(crate) const CHARS_MAX: usize = 64;
 /// Names with a meaning of their own: in rules and logs, and in paths below `/v2/`.
 const RESERVED: [&str; 3] = [ANONYMOUS, "administrator", "token"];
 
-/// The endings of names that are hosts of registries rather than `first.last`.
+/// A name with one of these endings is taken for the host of a registry, not for a person's `first.last`.
 const HOST_ENDINGS: [&str; 9] =
     [".io", ".com", ".org", ".net", ".dev", ".aws", ".lan", ".local", ".internal"];
 
@@ -36,8 +38,10 @@ pub(crate) fn check(name: &str) -> Result<(), AccountError> {
     Ok(())
 }
 
-/// Checks the name of a new user, who gets all repositories below it. An organisation may have a reserved namespace, which
-/// is how an administrator delegates one.
+/// Checks the name of a new user, who will own all repositories below that name.
+///
+/// A user must not get a reserved namespace, such as `volumes`. An organisation may have one, because that is how an
+/// administrator delegates such a namespace.
 pub(crate) fn check_user(name: &str, upstreams: &[String]) -> Result<(), AccountError> {
     check(name)?;
     // Strip the port: in repository names, a registry is written as `HOST_PORT`.
@@ -77,6 +81,7 @@ pub(crate) fn simplified(text: &str) -> String {
             'ł' => name.push('l'),
             'ı' => name.push('i'),
             'đ' | 'ð' => name.push('d'),
+            // Any other character is a separator. Drop it at the start, and after another separator.
             _ if !name.ends_with(char::is_alphanumeric) => {}
             '.' | '_' => name.push(letter),
             _ => name.push('-'),
@@ -86,7 +91,8 @@ pub(crate) fn simplified(text: &str) -> String {
     name.trim_end_matches(['.', '_', '-']).to_owned()
 }
 
-/// The name of a new account for somebody who is called `name` elsewhere.
+/// The account name for a person whom the identity provider or LDAP directory calls `name`. If nothing of `name` is
+/// usable, the name is derived from `subject`, the person's id there.
 pub(crate) fn account_name(name: &str, subject: &str) -> String {
     match simplified(name) {
         name if name.is_empty() => format!("user-{:.8}", Digest::sha256(subject.as_bytes()).hex()),
@@ -94,14 +100,15 @@ pub(crate) fn account_name(name: &str, subject: &str) -> String {
     }
 }
 
-/// Whether no first login may get this name, because its namespace has another purpose.
+/// Whether this name must not be given to an account that is created at a first login. That is so if the name is
+/// invalid for a user, or if a pattern below it is public.
 pub(crate) fn is_reserved(rules: &AccessRules, directory: &Directory, name: &str) -> bool {
     let public = format!("{PUBLIC}{name}/");
     check_user(name, &rules.settings.upstreams).is_err()
         || directory.rows.rows.keys().any(|key| key.starts_with(&public))
 }
 
-/// Whether a setting or an organisation mentions a name that has no account.
+/// Whether a setting or an organisation already mentions this name, although no account has it yet.
 pub(crate) fn is_promised(rules: &AccessRules, directory: &Directory, name: &str) -> bool {
     rules.settings.administrators.iter().any(|user| user == name)
         || rules.account_policy.mentions(name)

@@ -1,4 +1,5 @@
-//! Tokens without a secret, whose holder signs each login with an Ed25519 key. ollama knows no other way to log in.
+//! Tokens that have an Ed25519 public key in place of a secret. The client signs each login with the private key. This
+//! is the only way to log in that the ollama client supports.
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use base64::Engine as _;
@@ -7,7 +8,7 @@ use dockless_oci::hex;
 
 use super::{AccountError, Token};
 
-/// What precedes the key in the format of SSH (RFC 8709, section 4).
+/// The bytes that precede the key in the SSH public key format (RFC 8709, section 4).
 const SSH_HEAD: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
 
 /// Precedes the public key in the `hash` field of a token. No real hash has this prefix, so no password matches.
@@ -18,7 +19,7 @@ const STORED_PREFIX: &str = "ed25519:";
 pub struct PublicKey([u8; 32]);
 
 impl PublicKey {
-    /// Reads a line of a `.pub` file, or only its part in base64.
+    /// Parses a line of a `.pub` file (`ssh-ed25519 BASE64 COMMENT`), or the base64 part alone.
     pub fn parse(text: &str) -> Result<Self, AccountError> {
         let text = text.trim();
         let encoded = text.strip_prefix("ssh-ed25519 ").unwrap_or(text).split(' ').next().unwrap_or_default();
@@ -28,7 +29,7 @@ impl PublicKey {
         key.map(Self).ok_or_else(|| AccountError::Invalid(why.into()))
     }
 
-    /// Whether the key has signed `message`.
+    /// Whether `signature` is a valid signature of `message` for this key.
     #[must_use]
     pub fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         UnparsedPublicKey::new(&ED25519, self.0).verify(message, signature).is_ok()

@@ -1,4 +1,5 @@
-//! Changes the permissions of a robot, which keeps its secret.
+//! Changes the permissions of a robot without changing its secret. A robot is a token with its own user name
+//! (`OWNER+NAME`) and its own permissions.
 
 use super::{
     AccountError, Accounts, Grant, Result, TOKEN, Token, check_reach, require_lasting, require_owner,
@@ -29,7 +30,9 @@ impl Accounts {
             };
             let added = Vec::from_iter(grants.iter().filter(|grant| !is_covered(grant)).cloned());
             if !added.is_empty() {
+                // A token that expires must not grant access that outlasts it, and no token may extend its own access.
                 require_lasting(caller, &old.user())?;
+                // The new grants must be in namespaces that the caller may open to this robot.
                 check_reach(directory, caller, &old.owner, &added)?;
             }
             let changed = Token { grants: grants.to_vec(), ..old.clone() };

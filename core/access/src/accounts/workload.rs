@@ -1,4 +1,7 @@
-//! The conditions under which an OpenID Connect token is the password of a robot.
+//! The conditions under which a workload, such as a CI job or a pod, may log in as a robot (a machine account).
+//!
+//! The workload sends an OpenID Connect token as its password. Each condition is a pattern that one claim of that token
+//! must match.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,12 +12,13 @@ use super::{AccountError, Result};
 use crate::jwt;
 use crate::rows::record::Workload;
 
-/// Maximum number of conditions per robot, and maximum length of a claim's name or value in bytes.
+/// Maximum number of conditions per robot.
 const CLAIMS_MAX: usize = 20;
+/// Maximum length of a claim's name or value in bytes.
 const CLAIM_BYTES_MAX: usize = 512;
 
-/// The claims that identify the owner of a workload. Anybody can get a GitHub or GitLab token that matches any other
-/// claim.
+/// The claims that identify the owner of a workload. A robot must check one of them, because anybody can get a GitHub
+/// or GitLab token that meets a condition on any other claim.
 const OWNERS: [&str; 13] = [
     "sub",
     "repository",
@@ -59,7 +63,8 @@ impl Workload {
         Ok(Self { issuer: issuer.to_owned(), claims })
     }
 
-    /// Refuses conditions that anybody could meet. `issuers` are the configured names.
+    /// Validates the conditions, and refuses them if anybody could meet them. `issuers` are the names of the configured
+    /// issuers.
     pub(super) fn check(&self, issuers: &[String]) -> Result<()> {
         let invalid = |why: String| Err(AccountError::Invalid(why));
         if !issuers.contains(&self.issuer) {
@@ -84,7 +89,7 @@ impl Workload {
         Ok(())
     }
 
-    /// The first condition that the claims of a token do not meet.
+    /// The name of the first claim that does not meet its condition; `None` if all conditions are met.
     pub(crate) fn unmet(&self, claims: &Map<String, Value>) -> Option<&str> {
         let is_met = |name: &str, pattern: &str| {
             jwt::values(claims, name).is_some_and(|values| values.iter().any(|value| matches(pattern, value)))
@@ -93,9 +98,11 @@ impl Workload {
     }
 }
 
-/// Whether a pattern spells out the owner. Anybody can register `acme-evil`, which `acme*` matches.
+/// Whether a pattern has the owner's complete name before its first `*`, as `acme/*` does. `acme*` does not qualify,
+/// because anybody can register `acme-evil`.
 fn names_owner(pattern: &str) -> bool {
     let Some((start, _)) = pattern.split_once('*') else { return true };
+    // Skip the prefix with which the `sub` claim of GitHub or GitLab begins.
     let start = ["repo:", "project_path:"].iter().find_map(|kind| start.strip_prefix(kind)).unwrap_or(start);
     start.find(['/', ':']).is_some_and(|end| end > 0)
 }

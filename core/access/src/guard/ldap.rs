@@ -1,7 +1,12 @@
 //! The accounts of people in an LDAP directory: their logins, and the regular check that they are still there.
 //!
-//! Each member of a cluster or swarm queries the directory itself, and writes changes into the account. An account
-//! without `groups_ms` is unconfirmed, so when one member notices a removal, all other members query again.
+//! Nodes that share their accounts each query the LDAP directory themselves, and write changes into the account. A node
+//! that finds a person missing clears the account's `groups_ms`. The account is then unconfirmed, which makes all other
+//! nodes query again.
+//!
+//! In comments, "the directory" is the LDAP directory. The type `Directory` is something else: a snapshot of the node's
+//! accounts. A person's subject is the id of the LDAP entry, or its DN if the directory shows no id. Because a DN can
+//! be reused, such an account also stores a mark (`Identity::entry`), which a later entry would not have.
 
 use std::sync::{Arc, Weak};
 
@@ -28,7 +33,7 @@ pub(crate) const HUB_TOKEN_PREFIX: &str = "dckr_";
 /// Tells which names already have repositories, so that a new account does not get somebody else's repositories.
 #[async_trait]
 pub trait Namespaces: Send + Sync {
-    /// Whether clients get repositories below `name`; `None` if that cannot be found out now.
+    /// Whether any repositories exist below `name`; `None` if that cannot be determined now.
     async fn has_repositories(&self, name: &str) -> Option<bool>;
 }
 
@@ -53,7 +58,8 @@ impl User {
 
     /// The account after the directory has confirmed its person. Sessions end if the password has changed there.
     fn confirmed(&self, person: &Person, now_ms: u64) -> Self {
-        // The link id is `RANDOM:HASH`, with the hash of the time at which the password last changed.
+        // The link id is `RANDOM:HASH`, where `HASH` is the hash of the time of the last password change. A change of
+        // the link id ends the sessions.
         let link_id = match &person.password_time {
             Some(time) => {
                 let random_part =
@@ -96,8 +102,8 @@ fn identity_of(person: &Person, subject: &str) -> Identity {
 }
 
 impl Directory {
-    /// The accounts in the LDAP directory on which a login depends: the user, or the owners of the token `via` and of
-    /// its parent tokens.
+    /// The names of the LDAP users on whom a login depends. For a login with the token `via`, these are the owners of
+    /// that token and of its parent tokens. Otherwise it is `user` alone.
     pub(crate) fn ldap_users_behind<'a>(&'a self, user: &'a str, via: Option<&str>) -> Vec<&'a str> {
         let is_of_ldap =
             |name: &&str| self.user(name).is_some_and(|account| account.ldap_subject().is_some());
@@ -144,6 +150,7 @@ impl Guard {
                 .get(&key)
                 .filter(|(_, at)| now < at.saturating_add(ldap.settings.check_every));
             if let Some((account, _)) = remembered {
+                // A cached `None` means that the password was wrong.
                 let (name, before) = account.as_deref().ok_or(Refusal::Invalid)?;
                 let is_same =
                     |account: &User| account.identity == before.identity && account.link_id == before.link_id;
@@ -201,6 +208,7 @@ impl Guard {
             if account.disabled {
                 return Err(AccountError::Denied(format!("{name} is disabled")));
             }
+            // Delete the account's tokens if the directory cannot prove that this is still the same person.
             let is_unproven = account.continuity(person) == Continuity::Unproven;
             let mut rows = delete_tokens(directory, |token| is_unproven && token.owner == name);
             let account = account.confirmed(person, now_ms);
@@ -225,8 +233,8 @@ impl Guard {
                  --subject='{subject}'`, for a new account after `dockless user add NAME --ldap`"
             ))
         };
-        // The directory assigns names, so whoever wrote this one into a rule or team meant this person. That does not
-        // hold for a simplified name, which many people may share.
+        // The directory assigns names, so an administrator who wrote this name into a rule or team meant this person.
+        // That does not hold if `name` is only a simplified form of the person's name, which many people may share.
         let is_meant = person.name.eq_ignore_ascii_case(name);
         if let Some(account) = directory.account(name) {
             if !account.is_prepared() || !is_meant || is_in_use {
@@ -247,8 +255,10 @@ impl Guard {
         Ok(User { created_ms: self.accounts.now_ms(), ..User::default() })
     }
 
-    /// Checks that the person of an account is still in the directory, and updates the groups. A login
-    /// `by_token` may be of any age, so it needs more proof than the name.
+    /// Checks that the person of an account is still in the directory, and updates the groups.
+    ///
+    /// `by_token` says that the login uses a token. A token may be very old, so a matching DN alone does not prove that
+    /// it belongs to the same person.
     pub(crate) fn confirm<'a>(&'a self, name: &'a str, by_token: bool) -> BoxFuture<'a, Result<(), Refusal>> {
         Box::pin(async move {
             let ldap = self.rules.load().ldap.clone().ok_or(Refusal::Invalid)?;
@@ -259,6 +269,7 @@ impl Guard {
             let now = self.runtime.clock.monotonic();
             let is_confirmed =
                 self.accounts.current().await.account(name).is_some_and(|user| user.groups_ms.is_some());
+            // Reuse a recent check only if it agrees with the account, which another node may have changed.
             let is_current = |check: &Check| {
                 now < check.at.saturating_add(ldap.settings.check_every) && check.is_present == is_confirmed
             };
@@ -273,7 +284,8 @@ impl Guard {
             if !is_present {
                 return Err(Refusal::Invalid);
             }
-            // A mark tells an entry from a later one of the same name; see `ldap/person.rs`.
+            // Refuse a token if the subject is only a DN and there is no mark, because the token could belong to an
+            // earlier person with the same DN.
             let has_no_mark =
                 |account: &User| account.identity.as_ref().is_some_and(|identity| identity.entry.is_none());
             if by_token
@@ -325,7 +337,8 @@ impl Guard {
         if person.as_ref().is_some_and(is_same) {
             return stored.map(|_| true).map_err(refusal);
         }
-        // Refuse the user even if the account could not be updated. Log unless the account was already up to date.
+        // Refuse the user even if the account could not be updated. Skip the log message if the account was already up
+        // to date (`Ok(false)`).
         if stored != Ok(false) {
             tracing::info!(
                 user = name,

@@ -1,4 +1,5 @@
-//! The login of a robot with the token of a workload.
+//! Lets a workload, such as a CI job or a pod, log in as a robot (a machine account). The password is an OpenID Connect
+//! token from a configured issuer, and its claims must meet the robot's conditions.
 
 use dockless_runtime::BoxFuture;
 use serde_json::{Map, Value};
@@ -10,7 +11,7 @@ use crate::jwt::{self, Jwt};
 use crate::workload::{TOKEN_BYTES_MAX, Validity};
 
 impl Guard {
-    /// The robot `user`, if it accepts the token. The login ends when the token expires.
+    /// The caller for the robot `user`, if that robot accepts the token. The login ends when the token expires.
     pub(crate) fn login_workload<'a>(
         &'a self,
         user: &'a str,
@@ -22,6 +23,7 @@ impl Guard {
                 return Err(unreadable());
             }
             let jwt = Jwt::split(token.trim_end()).ok_or_else(unreadable)?;
+            // Decode the claims twice: the standard claims for the verification, and all claims for the conditions.
             let validity: Validity = jwt::decode(jwt.claims).ok_or_else(unreadable)?;
             let claims: Map<String, Value> = jwt::decode(jwt.claims).ok_or_else(unreadable)?;
             let directory = self.accounts.current().await;

@@ -10,22 +10,27 @@ use tokio::sync::Mutex;
 
 use crate::rows::record::User;
 
-/// Maximum number of cached logins, and of cached presence checks, at about 300 bytes each.
+/// Maximum number of entries in each of the two caches. An entry takes about 300 bytes.
 const REMEMBERED_MAX: usize = 16_384;
 
-/// The recent answers of a directory, each with the monotonic time at which it was asked.
+/// The recent responses of a directory, each with the monotonic time of its query.
 pub(crate) struct LdapCache {
-    /// Keeps the keys of `passwords` from revealing passwords.
+    /// A random salt for the keys of `passwords`, so that these keys do not reveal passwords.
     salt: String,
-    /// The account that a name and password led to; `None` for a wrong password. Wrong passwords are cached too, so
-    /// that a client that repeats one does not make the directory lock the person out.
+    /// The result of each login, by `key_of`: the account, or `None` for a wrong password.
+    ///
+    /// Wrong passwords are cached too. Otherwise a client that repeats a wrong password would make the directory lock
+    /// the person out.
     pub(crate) passwords: Lru<Digest, (Option<NamedAccount>, Duration)>,
-    /// The last presence check of each subject. Locked during a query, so that concurrent requests share it.
+    /// The last presence check of each person, by subject (the id or DN of the entry). The mutex is held during a
+    /// query, so that concurrent requests share that query.
     pub(crate) checks: Lru<String, Arc<Mutex<Option<Check>>>>,
 }
 
+/// The name and the record of an account on this node.
 pub(crate) type NamedAccount = Arc<(String, User)>;
 
+/// The result of a presence check, which asks whether a person is still in the directory.
 #[derive(Clone, Copy)]
 pub(crate) struct Check {
     pub(crate) is_present: bool,

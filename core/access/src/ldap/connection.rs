@@ -1,4 +1,4 @@
-//! One connection to one server, which answers one query.
+//! Runs one query against one LDAP server, over a connection that is opened for that query alone.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -20,9 +20,9 @@ const CONNECT_MAX: Duration = Duration::from_secs(4);
 /// The time limit for the requests of one query. Active Directory takes seconds for nested groups.
 const ANSWER_MAX: Duration = Duration::from_secs(8);
 
-/// Maximum number of groups per person (as many as fit into a Windows access token), and maximum length of a group name
-/// in bytes.
+/// Maximum number of groups per person: as many as fit into a Windows access token.
 const GROUPS_MAX: usize = 1_015;
+/// Maximum length of a group name in bytes.
 const GROUP_BYTES_MAX: usize = 256;
 
 /// Result codes (RFC 4511, appendix A).
@@ -30,8 +30,10 @@ const SUCCESS: u32 = 0;
 const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const NO_SUCH_OBJECT: u32 = 32;
 
-/// The codes with which servers refuse a person's bind: a locked entry (19, 53), a vanished one, one without a
-/// password (48), a wrong password (49), or missing rights (50). Any other is a failure of the server.
+/// The result codes with which servers refuse a person's bind. Any other error code is a failure of the server.
+///
+/// The entry is locked (19, 53), no longer exists (32) or has no password (48); the password is wrong (49); or rights
+/// are missing (50).
 const REFUSALS: [u32; 6] = [19, NO_SUCH_OBJECT, 48, 49, 50, 53];
 
 /// The address of a server.
@@ -45,10 +47,10 @@ impl Server {
     /// Parses an address. `ldap://` uses `StartTLS`, unless the server is on this machine and no CA is configured.
     pub(super) fn parse(address: &str, has_ca: bool) -> Result<Self, SettingsError> {
         let url = Url::parse(address).map_err(|_| SettingsError::Address)?;
-        let is_only_server = url.host_str().is_some_and(|host| !host.is_empty())
+        let has_only_host_and_port = url.host_str().is_some_and(|host| !host.is_empty())
             && matches!(url.path(), "" | "/")
             && !address.contains(['@', '?', '#']);
-        if !is_only_server || !matches!(url.scheme(), "ldap" | "ldaps") {
+        if !has_only_host_and_port || !matches!(url.scheme(), "ldap" | "ldaps") {
             return Err(SettingsError::Address);
         }
         let starts_tls = url.scheme() == "ldap" && (has_ca || !is_on_this_machine(&url));
@@ -76,6 +78,7 @@ impl Server {
             let _ = connection.client.unbind().await;
             Ok::<_, ServerError>(found)
         };
+        // The driver does the connection's I/O, so it must be polled while `exchange` runs.
         let drive = async {
             // Ignore the driver's result: when the connection ends, the running request fails and reports that.
             let _ = driver.drive().await;
@@ -110,11 +113,12 @@ impl Connection<'_> {
         }
         let attribute = &self.settings.name_attribute;
         let names = person::texts(&entry, attribute);
+        // An entry can have several names. Where any one of them will do, use the first in sort order.
         let Some(smallest_name) = names.iter().min() else {
             return Err(ServerError::HiddenName { dn: entry.dn.clone(), attribute: attribute.clone() });
         };
-        // Require the exact name, apart from case. Servers also ignore blanks and more, and each such spelling would
-        // get its own unthrottled password guesses.
+        // Require the exact name, apart from case. Servers also ignore other differences, such as blanks. Logins are
+        // throttled by name, so each such spelling would give an attacker more password guesses.
         let name = match query {
             Query::Login { name, .. } | Query::Name(name) => {
                 names.iter().find(|stored| stored.to_lowercase() == name.to_lowercase())
@@ -132,7 +136,7 @@ impl Connection<'_> {
         Ok(Found::Person(Person::new(&entry, name.clone(), groups)))
     }
 
-    /// The entry that a query means, if there is exactly one.
+    /// The entry that matches a query, if exactly one does.
     async fn entry(&mut self, query: Query<'_>) -> Result<Option<SearchEntry>, ServerError> {
         let settings = self.settings;
         let below_base = |attribute: &str, value: &[u8]| {
@@ -149,6 +153,7 @@ impl Connection<'_> {
             },
         };
         let attributes = person::attributes(&settings.name_attribute);
+        // Ask for two entries, which is enough to detect an ambiguous name or id.
         let (mut entries, result) = self.search(base, scope, &filter, attributes, 2).await?;
         if let [one, other, ..] = entries.as_slice() {
             tracing::warn!(
@@ -158,7 +163,8 @@ impl Connection<'_> {
             );
             return Ok(None);
         }
-        // Treat a missing `ldap.user_base` as an error, not as a missing person: the base may be hidden from the node.
+        // `NO_SUCH_OBJECT` means a missing person only if the search was for the person's own DN. A missing
+        // `ldap.user_base` is an error, because the base may merely be hidden from the node.
         match result {
             Some(result) if result.rc != SUCCESS && (result.rc, scope) != (NO_SUCH_OBJECT, Scope::Base) => {
                 Err(ServerError::Search { base: base.to_owned(), result: Box::new(result) })
@@ -177,7 +183,8 @@ impl Connection<'_> {
             Some(result) if result.rc != SIZE_LIMIT_EXCEEDED => {
                 return Err(ServerError::Search { base: group_base.clone(), result: Box::new(result) });
             }
-            // Continue with the partial list. That is safe, because groups only grant permissions.
+            // A size limit was reached. Continue with the partial list, which is safe because groups only grant
+            // permissions.
             _ => tracing::warn!(
                 dn,
                 count = entries.len(),

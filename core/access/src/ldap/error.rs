@@ -1,4 +1,4 @@
-//! Why a directory cannot be set up, and why one of its servers gave no answer.
+//! The errors of the LDAP client: invalid settings, and failures of a server.
 
 use std::time::Duration;
 
@@ -27,10 +27,10 @@ pub enum SettingsError {
         /// A valid value.
         example: &'static str,
     },
-    /// The filter of users has a placeholder, which nothing would replace.
+    /// The user filter contains a placeholder such as `{user}`, but placeholders are not replaced in that filter.
     #[error("`ldap.user_filter` has a placeholder; leave the name out, and set `ldap.name_attribute`")]
     Placeholder,
-    /// The filter of groups is the same for all people.
+    /// The group filter has no placeholder, so it would find the same groups for every person.
     #[error(
         "`ldap.group_filter` has neither `{{dn}}` nor `{{user}}`, so everybody would be in the same groups"
     )]
@@ -64,7 +64,7 @@ pub(super) enum ServerError {
 }
 
 impl ServerError {
-    /// Whether the server may still answer about other people.
+    /// Whether the error concerns only one person, so that the server may still answer queries about other people.
     pub(super) fn is_about_one_person(&self) -> bool {
         matches!(self, Self::SlowPerson(_) | Self::Bind(_) | Self::HiddenName { .. })
     }

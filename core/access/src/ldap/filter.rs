@@ -1,4 +1,5 @@
-//! Search filters (RFC 4515). Every value in them is escaped here. No DN is ever built from a name.
+//! Builds and validates LDAP search filters (RFC 4515). To prevent injection, every value is escaped here, and no DN is
+//! ever built from a user name.
 
 use ldap3::{ldap_escape, parse_filter};
 
@@ -7,9 +8,9 @@ use super::{Settings, SettingsError};
 /// Validates the attribute and the filters of the settings.
 pub(super) fn check(settings: &Settings) -> Result<(), SettingsError> {
     let Settings { name_attribute, user_filter, group_filter, .. } = settings;
-    let is_letter = |letter: char| letter.is_ascii_alphanumeric() || letter == '-';
+    let is_attribute_char = |letter: char| letter.is_ascii_alphanumeric() || letter == '-';
     if !name_attribute.starts_with(|first: char| first.is_ascii_alphabetic())
-        || !name_attribute.chars().all(is_letter)
+        || !name_attribute.chars().all(is_attribute_char)
     {
         return Err(SettingsError::Attribute(name_attribute.clone()));
     }
@@ -42,7 +43,7 @@ pub(super) fn anybody(settings: &Settings) -> &str {
     settings.user_filter.as_deref().unwrap_or("(objectClass=*)")
 }
 
-/// The filter for the groups of a person.
+/// The filter for the groups of a person: `template`, with `{dn}` and `{user}` replaced by the escaped values.
 pub(super) fn groups(template: &str, dn: &str, user: &str) -> String {
     // Split at `{dn}` first, so that a placeholder inside a substituted value is not replaced.
     let parts: Vec<_> =

@@ -1,17 +1,18 @@
 //! Reads a person's LDAP entry: id, names, whether it is disabled, and when its password changed.
 //!
-//! The subject identifies a person: it is the entry's id, or its DN if the directory shows no id. A DN can be reused,
-//! so such an account also stores a mark: a value, such as the creation time, that a later entry would not have.
+//! The subject identifies a person: it is the entry's id, or its DN if the directory shows no id. The person's account
+//! on this node stores the subject. A DN can be reused for another person, so an account whose subject is a DN also
+//! stores a mark. A mark is a value, such as the creation time, that a later entry would not have.
 
 use std::collections::BTreeSet;
 
 use dockless_oci::hex;
 use ldap3::SearchEntry;
 
-/// The id of Active Directory, which is binary.
+/// The attribute with an entry's id in Active Directory. Its value is binary.
 const GUID: &str = "objectGUID";
 
-/// The attributes with an id that survives a renaming, and that a new entry of the same name does not get.
+/// The attributes that hold an entry's id. An id survives a rename, and a new entry of the same name gets another id.
 const IDS: [&str; 4] = [GUID, "entryUUID", "nsUniqueId", "ipaUniqueID"];
 
 /// The attribute name in a subject that is a DN, as used for directories without ids.
@@ -23,7 +24,7 @@ const CREATED: &str = "createTimestamp";
 /// Prefix of a mark that changes with the password.
 const PASSWORD_MARK: &str = "password=";
 
-/// The mark of an entry that was removed or replaced. No entry has it.
+/// The mark that an account gets if its entry was removed or replaced. It matches no entry.
 const GONE: &str = "gone";
 
 /// How far the clock of the directory may be ahead.
@@ -47,13 +48,13 @@ const DISABLED: u64 = 2;
 /// The value of `pwdAccountLockedTime` for a lock that only an administrator can lift.
 const LOCKED_PERMANENTLY: &str = "000001010000Z";
 
-/// From 1601, where the times of Active Directory begin, to 1970.
+/// The time from 1601, the epoch of Active Directory, to 1970.
 const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
 
 /// A person who may log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Person {
-    /// The id, as `ATTRIBUTE=VALUE`.
+    /// The entry's id or DN, as `ATTRIBUTE=VALUE`.
     pub(crate) subject: String,
     /// The name, as the directory spells it.
     pub(crate) name: String,
@@ -95,13 +96,15 @@ impl Person {
         subject == self.subject || subject == self.by_name
     }
 
-    /// The mark that an account with `subject` must keep; `None` for an id, or if the directory shows none.
+    /// The mark that an account with `subject` must store. `None` if the subject is an id, or if the entry has no mark.
     pub(crate) fn mark_for(&self, subject: &str) -> Option<String> {
         if is_name(subject) { self.marks.first().cloned() } else { None }
     }
 
-    /// Whether this person owns the account with this `subject` and `mark`. `confirmed_ms` is when the directory last
-    /// confirmed the account; `None` if its person has been missing since.
+    /// Whether this person owns the account that has this `subject` and `mark`, and was created at `created_ms`.
+    ///
+    /// `confirmed_ms` is when the directory last confirmed the account. It is `None` if the account's person has been
+    /// found missing since then.
     pub(crate) fn continuity(
         &self,
         subject: &str,
@@ -152,7 +155,7 @@ fn unix_ms(time: &str) -> Option<u64> {
     jiff::tz::Offset::UTC.to_timestamp(time).ok()?.as_millisecond().try_into().ok()
 }
 
-/// Where the person with a subject is found.
+/// A parsed subject, which says how to look up the person's entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Address<'a> {
     Id { attribute: &'static str, value: Vec<u8> },
@@ -182,7 +185,8 @@ pub(super) fn attributes(name_attribute: &str) -> Vec<String> {
         .collect()
 }
 
-/// The values of an attribute that are text. Servers spell the names of attributes in their own way.
+/// The text values of an attribute. The attribute's name is compared without case, because servers spell it
+/// differently.
 pub(super) fn texts<'a>(entry: &'a SearchEntry, attribute: &str) -> &'a [String] {
     let found = entry.attrs.iter().find(|(name, _)| name.eq_ignore_ascii_case(attribute));
     found.map(|(_, values)| values.as_slice()).unwrap_or_default()
@@ -208,13 +212,14 @@ fn password_time(entry: &SearchEntry) -> Option<String> {
     PASSWORD_TIMES.into_iter().find_map(|attribute| text(entry, attribute)).map(str::to_owned)
 }
 
-/// Whether an administrator has disabled the entry, or it has expired. A lock after wrong passwords does not count, or
-/// anybody could end the sessions of others.
+/// Whether an administrator has disabled the entry, or the entry has expired.
+///
+/// A lock after wrong passwords does not count, because anybody could otherwise end the sessions of other people.
 pub(super) fn is_disabled(entry: &SearchEntry, now_ms: u64) -> bool {
     let [control, expires, lock, locked_since, principal_expires] =
         STATES.map(|attribute| text(entry, attribute));
     let number = |text: Option<&str>| text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-    // In units of 100 ns; 0 means never.
+    // `accountExpires` counts units of 100 ns since 1601. The value 0 means never, so the range below begins at 1.
     let expires_ms = number(expires) / 10_000;
     number(control) & DISABLED != 0
         || (1..=now_ms + WINDOWS_EPOCH_MS).contains(&expires_ms)

@@ -1,7 +1,10 @@
 //! Tracks the accounts that have had a name, and decides which of them holds it now.
 //!
-//! Members can create accounts of the same name concurrently. Each such account is an identity. The earliest active
-//! identity is the holder of the name, and the others are disabled.
+//! Nodes that share their accounts can create accounts of the same name concurrently. Each such account is called an
+//! identity. The earliest active identity is the holder of the name, and the others are disabled.
+//!
+//! All identities of a name are kept in one mergeable record, from which the stored rows are derived. The field `id/ID`
+//! describes an identity, and the fields `ID/FIELD` hold its data. A stamp identifies a write by its time and writer.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -20,7 +23,8 @@ const ID: &str = "id/";
 /// The prefix of the fields that record which repositories were pushed to while an account held the name.
 const REPOSITORY: &str = "repository/";
 
-/// The most repositories that are recorded for an account. Beyond that, its whole namespace is recorded instead.
+/// Maximum number of repositories that are recorded for an account. Beyond that, its whole namespace is recorded
+/// instead.
 const REPOSITORIES_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +49,8 @@ impl Kind {
     }
 }
 
-/// The state of an identity. Of concurrent states, the later one in this list wins, so a state never goes back.
+/// The state of an identity. If states are written concurrently, the one further down in this list wins, so an identity
+/// never returns to an earlier state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum State {
@@ -147,7 +152,7 @@ pub(super) fn drop_removed(record: &mut VersionedRow) {
     record.fields.retain(|field, _| !is_removed(field));
 }
 
-/// Whether a field records a push to a repository.
+/// Whether a field is a claim, which records that a repository was pushed to while an account held the name.
 pub(super) fn is_claim(field: &str) -> bool {
     field.split_once('/').is_some_and(|(_, rest)| rest.starts_with(REPOSITORY))
 }
@@ -170,7 +175,8 @@ impl Table {
         identities(self.record(&key(name))?).find(|identity| identity.state == State::Active)
     }
 
-    /// Whether an account is removed, and no other one had its name at the same time, as across a partition.
+    /// Whether the account `id` is removed, and no other account had its name at the same time. Two accounts can have
+    /// one name at the same time during a network partition.
     pub(super) fn is_removed_without_namesake(&self, name: &str, id: &str) -> bool {
         let all = self.identities(name);
         let Some(removed) = all.iter().find(|identity| identity.id == id && identity.state == State::Removed)
@@ -198,7 +204,8 @@ impl Table {
         self.resolved(&key(name), &format!("{}/{REPOSITORY}", identity.id)).into_keys().collect()
     }
 
-    /// The rows of a name.
+    /// The user, organisation and withheld rows of a name, with `None` for a row that must not exist. The withheld row
+    /// lists the repositories of the accounts that have lost the name.
     pub(super) fn account_rows(&self, name: &str) -> Vec<(String, Option<String>)> {
         let mut user = None;
         let mut organisation = None;
@@ -235,6 +242,7 @@ impl Table {
         self.create_account(name, id_at(stamp), account, now);
     }
 
+    /// Adds an active identity with this `id`, and binds to it the values that already mention `name`.
     pub(super) fn create_account(&mut self, name: &str, id: String, account: Account, now: Stamp) {
         let prefix = format!("{id}/");
         let identity = Identity {
@@ -263,15 +271,16 @@ impl Table {
         self.claim_for(repository).is_some()
     }
 
-    /// Records a push, so that the repository is withheld (restricted to administrators) if the account of its
-    /// namespace loses its name.
+    /// Records a push to a repository. If the account that owns the namespace later loses its name, the repository is
+    /// withheld: only administrators can reach it.
     pub fn claim(&mut self, repository: &str, now: Stamp) {
         if let Some((key, field)) = self.claim_for(repository) {
             self.write_fields(&key, vec![(field, Value::Bool(true))], now);
         }
     }
 
-    /// The record and the field that a push to a repository adds.
+    /// The record key and the field that a push to a repository adds. `None` if the push is already recorded, or if no
+    /// account owns the namespace.
     fn claim_for(&self, repository: &str) -> Option<(String, String)> {
         let (name, _) = repository.split_once('/')?;
         let record = self.record(&key(name))?;
@@ -303,7 +312,9 @@ impl Table {
             .collect()
     }
 
-    /// Removes the accounts that have lost a name. Their repositories go to whoever has it.
+    /// Discards the accounts that have lost a name. Their repositories go to the holder of the name.
+    ///
+    /// A `name` of the form `ORGANISATION/TEAM` resolves a conflict between teams instead.
     pub fn resolve_conflict(&mut self, name: &str, now: Stamp) {
         if let Some((organisation, team)) = name.split_once('/') {
             return self.resolve_team_conflict(organisation, team, now);

@@ -1,4 +1,8 @@
 //! Merges a node's own accounts and settings into those of the swarm that it joins.
+//!
+//! A swarm is a group of peer nodes that share these rows (keys with text values). A `Table` holds the rows in
+//! mergeable records. If two accounts have the same name, the earlier account is the holder of the name. The other
+//! account is disabled, and its repositories are withheld: only administrators can reach them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,28 +26,32 @@ const SETTINGS_REVISION: &str = "settings/revision";
 pub struct OwnState {
     /// The node's rows of the kinds that a swarm shares.
     pub rows: BTreeMap<String, String>,
-    /// Its repositories, each with whether everybody may pull it.
+    /// The node's repositories. The value is `true` if everybody may pull from the repository.
     pub repositories: BTreeMap<String, bool>,
 }
 
 /// What the operator should know before a node's accounts are added, as sentences.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// What is disabled, dropped, opened or handed over.
+    /// What would be disabled, dropped, opened to others, or handed over to another account.
     pub conflicts: Vec<String>,
     /// What the swarm gains.
     pub additions: Vec<String>,
 }
 
 impl Table {
-    /// Adds the state of a node, as if it had been written concurrently with everything in the table. In a conflict,
-    /// the table's accounts and settings win. The writer of `now` must be new.
+    /// Adds the state of a node, as if it had been written concurrently with everything in the table.
+    ///
+    /// In a conflict, the table's accounts and settings win. The writer id in `now` must not occur in the table yet.
     ///
     /// # Errors
     /// An account is unreadable. Nothing is changed then.
     pub fn adopt(&mut self, own: &OwnState, now: Stamp) -> Result<Findings, RowError> {
+        // Stamp the node's state later than every write in the table, so that the swarm's accounts keep their names.
+        // `differing(&[], "")` yields all records.
         let newest_ms = self.differing(&[], "").map(|(_, record)| record.newest_ms()).max().unwrap_or(0);
         let now = Stamp { time_ms: now.time_ms.max(newest_ms.saturating_add(1)), ..now };
+        // The node was a member of this swarm before if the swarm knows one of its token keys.
         let was_member =
             own.rows.keys().any(|key| key.starts_with(TOKEN_KEY_ROWS) && self.record(key).is_some());
         let mut added = Self::default();
@@ -55,8 +63,8 @@ impl Table {
         for (key, text) in &own.rows {
             match Kind::of_row(key) {
                 Some((kind, name)) => accounts.push((name, Account::read(kind, key, text)?)),
-                // Take the node's rule order only if it was never a member. Its rules are then separate from the
-                // swarm's, and the two lists have no order between them.
+                // Take the row that orders the node's rules only if the node was never a member. Its rules are then
+                // separate from the swarm's rules, so the two orders cannot contradict each other.
                 None => {
                     let is_taken = if key.starts_with(RULE_ORDER) {
                         !was_member
@@ -72,6 +80,7 @@ impl Table {
 
         // Write the accounts, users first, and then the other rows into a table of their own.
         accounts.sort_by_key(|(_, account)| account.kind != Kind::User);
+        // For each name that the node's account loses: the kind of that account, and the kind of the holder.
         let mut lost = BTreeMap::new();
         for (name, mut account) in accounts {
             let kind = account.kind.as_str();
@@ -96,8 +105,8 @@ impl Table {
                             "the {kind} {name} stays as it is in the swarm, not as it is here"
                         ));
                     }
-                    // Drop the copy's fields: as concurrent writes, its old values would undo what the swarm has
-                    // granted since.
+                    // The node's account is a copy of one in the swarm. Drop the copy's fields, because its old values
+                    // would count as concurrent writes and undo what the swarm has granted since.
                     account.fields.clear();
                     added.create_account(name, same.id, account, now);
                 }
@@ -110,6 +119,7 @@ impl Table {
             }
         }
         added.write(&others, now)?;
+        // Record each repository with its account, so that it is withheld if that account loses its name.
         for repository in own.repositories.keys() {
             added.claim(repository, now);
         }
@@ -135,7 +145,8 @@ impl Table {
         Ok(findings)
     }
 
-    /// The identity in the table of which an account is a copy, as after a restore or on a former member.
+    /// Finds the swarm's account of which `account` is a copy. A node has such copies after a restore, or if it was a
+    /// member before.
     fn same_identity(&self, name: &str, account: &Account, was_member: bool) -> Option<Identity> {
         self.identities(name).into_iter().find(|known| {
             let logs_in_alike = || {
@@ -147,7 +158,7 @@ impl Table {
         })
     }
 
-    /// Whether a copy of an account has other permissions or another password.
+    /// Whether `copy` has different permissions or a different password than the swarm's account `known`.
     fn differs(&self, name: &str, known: &Identity, copy: &Account) -> bool {
         let is_compared = |(field, _): &(&String, _)| fields::is_in_row(field) && *field != "groups";
         !self.fields_of(name, known).iter().filter(is_compared).eq(copy.fields.iter().filter(is_compared))
@@ -184,6 +195,7 @@ impl Table {
         {
             findings.additions.push(format!("public access to {pattern}"));
         }
+        // Always take logouts, because the merge combines them with those of the swarm.
         if key.starts_with(LOGOUT) {
             return true;
         }

@@ -1,4 +1,8 @@
-//! The fields of users and organisations, and which of two concurrent values wins.
+//! Splits users and organisations into fields that are merged independently, and builds them from these fields again.
+//! Also decides which of two concurrently written values wins.
+//!
+//! A row is a stored key with its text. A null value stands for a removal. A user's link is the connection to an OpenID
+//! or LDAP identity, and it gets a new id whenever an administrator changes it.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +20,14 @@ pub(super) type Fields = BTreeMap<String, Value>;
 /// The fields that say how a user logs in.
 const LOGIN_FIELDS: [&str; 3] = ["password", "link", "groups"];
 
-/// The lists of settings whose entries grant or delete something.
+/// The list settings whose entries grant access or delete data. In a conflict, the removal of an entry wins.
 pub(super) const GRANTING_LISTS: [&str; 4] =
     ["access.rules", "access.administrators", "access.issuers", "gc.retention"];
 
-/// The lists of settings whose entries refuse something.
+/// The list settings whose entries forbid something. In a conflict, the entry wins over its removal.
 const RESTRICTING_LISTS: [&str; 3] = ["tags.immutable", "trust.policy", "storage.quotas"];
 
+/// Splits a user into fields. A field that is unset or `false` is omitted.
 pub(super) fn of_user(user: &User) -> Fields {
     let User {
         password,
@@ -47,10 +52,12 @@ pub(super) fn of_user(user: &User) -> Fields {
     fields.into_iter().filter_map(|(field, value)| Some((field.to_owned(), value?))).collect()
 }
 
+/// Builds a user from its fields.
 pub(super) fn user(fields: &Fields, created_ms: u64) -> User {
     let field = |name: &str| fields.get(name).unwrap_or(&Value::Null);
     let link = field("link");
-    // Use the groups only if they were stored for the current link. Those of an unlinked identity must not pass on.
+    // Use the groups only if they were stored for the current link, so that the account does not keep the groups of an
+    // identity that was unlinked.
     let groups = if field("groups")["link"] == link["id"] { field("groups") } else { &Value::Null };
     User {
         password: read(field("password")),
@@ -65,6 +72,8 @@ pub(super) fn user(fields: &Fields, created_ms: u64) -> User {
     }
 }
 
+/// Splits an organisation into fields: one for each member and team, and one for each member, grant and group of a
+/// team.
 pub(super) fn of_organisation(organisation: &Organisation) -> Fields {
     let Organisation { created_ms: _, members, teams, groups } = organisation;
     let mut fields: Fields =
@@ -86,7 +95,8 @@ pub(super) fn of_organisation(organisation: &Organisation) -> Fields {
     fields
 }
 
-/// Builds an organisation from its fields, without the fields of teams and members that were removed concurrently.
+/// Builds an organisation from its fields. Ignores the fields that refer to a team or member that was removed
+/// concurrently.
 pub(super) fn organisation(fields: &Fields, created_ms: u64) -> Organisation {
     let mut organisation = Organisation { created_ms, ..Organisation::default() };
     for (field, value) in fields {
@@ -122,7 +132,8 @@ pub(super) fn organisation(fields: &Fields, created_ms: u64) -> Organisation {
     organisation
 }
 
-/// Whether a field of an account is part of its row in this release. A write leaves the others as they are.
+/// Whether this release stores a field of an account in the account's row. Writing the row leaves all other fields
+/// unchanged.
 pub(super) fn is_in_row(field: &str) -> bool {
     let kind = field.split_once('/').map_or(field, |(kind, _)| kind);
     LOGIN_FIELDS.contains(&kind)
@@ -138,8 +149,12 @@ pub(super) fn member_in(field: &str) -> Option<&str> {
     }
 }
 
-/// Ranks concurrent values: the highest rank wins, and the later write breaks a tie. `field` excludes the account id.
+/// Ranks a value among concurrently written values, so that the more restrictive value wins.
+///
+/// The highest rank wins, and the later write breaks a tie. `key` is the key of the record, and `field` is the field's
+/// name without the account id that precedes it.
 pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
+    // `if_removed` is the rank that lets a removal win, and `if_present` is the rank that lets a value win.
     let if_removed = u8::from(value.is_null());
     let if_present = u8::from(!value.is_null());
     if key.starts_with(ACCOUNT) {
@@ -168,13 +183,14 @@ pub(super) fn strictness(key: &str, field: &str, value: &Value) -> u8 {
         Some(list) if GRANTING_LISTS.contains(&list) => if_removed,
         Some(list) if RESTRICTING_LISTS.contains(&list) => if_present,
         _ if [TOKEN, PUBLIC, KEY].iter().any(|prefix| key.starts_with(prefix)) => if_removed,
-        // A request that is made again while a member finishes the earlier one must not get lost.
+        // A job wins over its removal: a job that is requested again while a node finishes the earlier run must not get
+        // lost.
         _ if key.starts_with(JOB) => if_present,
         _ => 0,
     }
 }
 
-/// The setting of which a row is an entry.
+/// The name of the list setting to which a row belongs. The key of such a row is `settings/LIST/ID`.
 pub(super) fn list_of(key: &str) -> Option<&str> {
     // The rules of organisation owners merge like the corresponding rules of administrators.
     Some(match key.strip_prefix(SETTINGS)?.split_once('/')?.0 {

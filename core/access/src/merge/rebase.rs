@@ -1,7 +1,11 @@
 //! Discards the changes that a member received from a machine that has since been excluded from the swarm.
 //!
-//! A version does not tell where it was written, and its time is that of its writer's clock. So the member starts over
-//! with the records of a trusted member, and adds only what it has written itself.
+//! A version does not say on which machine it was written, and its time comes from its writer's clock. The excluded
+//! machine's changes therefore cannot be picked out. Instead, the member starts over with the records of a trusted
+//! member, and adds only what it has written itself.
+//!
+//! A swarm is a group of peer nodes, its members, that share accounts and settings. They keep them in mergeable
+//! records, in which each field has one version for each concurrent write.
 
 use std::collections::BTreeSet;
 
@@ -41,9 +45,10 @@ impl Table {
     }
 }
 
-/// Whether a version can only take permissions away, if it is concurrent with the `trusted` ones.
+/// Whether a version can only take permissions away when it is added to the `trusted` records as a concurrent write.
 fn revokes(trusted: &Table, key: &str, field: &str, value: &Value) -> bool {
     if key.starts_with(ACCOUNT) {
+        // The fields of an account are `id/ID` for its state, and `ID/FIELD` for its data. Null is a removal.
         return match field.split('/').nth(1) {
             _ if field.starts_with("id/") => value["state"] == "removed",
             Some("disabled") => !value.is_null(),
@@ -57,6 +62,7 @@ fn revokes(trusted: &Table, key: &str, field: &str, value: &Value) -> bool {
     let is_granting_row = key.starts_with(TOKEN)
         || key.starts_with(PUBLIC)
         || fields::list_of(key).is_some_and(|list| fields::GRANTING_LISTS.contains(&list));
+    // The field `ROW` holds the whole value of the record.
     let is_deletion = field == ROW && value.is_null();
     key.starts_with(LOGOUT) || (is_granting_row && is_deletion)
 }

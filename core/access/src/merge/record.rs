@@ -1,4 +1,8 @@
-//! A map of multi-value registers with one version vector. Its merge is commutative, associative and idempotent.
+//! `VersionedRow` is the mergeable record of one stored row, such as an account or a setting.
+//!
+//! The record is a CRDT: a map of multi-value registers with one version vector. Each field keeps all versions that
+//! were written concurrently, and the version vector says which writes the record has seen. The merge is commutative,
+//! associative and idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,15 +10,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// Maximum number of writers in a version vector; writers with a current version are never dropped. If a version of a
-/// forgotten writer comes back, it counts as concurrent, so it still loses against a revocation.
+/// Maximum number of writers in a version vector. Writers that have a current version are never dropped.
+///
+/// If an old version from a dropped writer arrives again, it counts as concurrent, so it still loses against a
+/// revocation.
 const WRITERS_MAX: usize = 64;
 
 /// The identity of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct Stamp {
-    /// In milliseconds since 1970, and after every write that the writer has seen in the record.
+    /// The time in milliseconds since 1970. It is later than every write that the writer has seen in the record.
     pub time_ms: u64,
     /// A random number for each start of a node, so that a restored or cloned node never repeats a stamp.
     pub writer: u64,
@@ -32,14 +38,17 @@ impl From<Stamp> for (u64, u64) {
     }
 }
 
-/// The account id that each name had when a value was written. An empty id means that no account had the name.
+/// Ties a value to the accounts that it names.
+///
+/// Each map gives, for an account name, the id of the account that had the name when the value was written. An empty id
+/// means that no account had the name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Bindings {
     /// The value counts only while these accounts have their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) owners: BTreeMap<String, String>,
-    /// The value outlasts the removal of these accounts, but not the loss of their names to others.
+    /// The value still counts after these accounts are removed, but not if they lose their names to other accounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) mentions: BTreeMap<String, String>,
 }
@@ -77,7 +86,7 @@ pub struct VersionedRow {
 }
 
 impl VersionedRow {
-    /// When its oldest present value was written, in milliseconds since 1970.
+    /// When the oldest version in the record was written, in milliseconds since 1970.
     pub fn written_ms(&self) -> Option<u64> {
         self.fields.values().flatten().map(|version| version.stamp.time_ms).min()
     }
@@ -122,7 +131,7 @@ impl VersionedRow {
         }
     }
 
-    /// Adds a version as if it were concurrent with those of its field.
+    /// Adds a version as if it were concurrent with the existing versions of its field.
     pub(super) fn add(&mut self, field: &str, version: Version) {
         let seen_ms = self.seen.entry(version.stamp.writer).or_default();
         *seen_ms = (*seen_ms).max(version.stamp.time_ms);
@@ -140,7 +149,7 @@ impl VersionedRow {
         self.fields.iter().flat_map(|(field, versions)| versions.iter().map(move |version| (field, version)))
     }
 
-    /// The fields that begin with `prefix`, by the rest of their names.
+    /// The fields whose names begin with `prefix`. The prefix is stripped from the returned names.
     pub(super) fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a [Version])> {
         let fields = self.fields.range(prefix.to_owned()..);
         fields.map_while(move |(field, versions)| Some((field.strip_prefix(prefix)?, versions.as_slice())))

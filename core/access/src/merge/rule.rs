@@ -1,15 +1,16 @@
 //! Merges concurrent edits of one rule of the settings, part by part.
 //!
-//! Two administrators may edit one rule on members that cannot reach each other. Afterwards all members have the same
-//! rule, with the changes of both. Where both have changed the same item of a set, the restrictive change wins: the one
-//! that grants less or protects more. Where both have changed the same single value, the later one wins.
+//! Two administrators may edit one rule on nodes that cannot reach each other. Afterwards all nodes have the same rule,
+//! with the changes of both. Where both have changed the same item of a set, the restrictive change wins: the one that
+//! grants less or protects more. Where both have changed the same single value, the later change wins.
 //!
 //! Example: a rule lets `alice` and `bob` push. One side removes `bob`, and the other adds `carol`. The merged rule names
 //! `alice` and `carol`. With the whole rule as one value, either `bob` would return or `carol` would be lost.
 //!
-//! The record of a rule has the whole text of its row, which is all that earlier releases read. An edit also writes a
-//! field for each part that it changes. These fields distinguish an item that one side removed from an item that the
-//! other side added.
+//! A rule is stored as a row: a JSON text with the rule under the key `value`. Nodes exchange a mergeable record of
+//! that row. The record's field `ROW` has the whole text, and earlier releases read only that field. An edit also
+//! writes a field for each part that it changes. These fields distinguish an item that one side removed from an item
+//! that the other side added. A stamp identifies a write by its time and writer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +21,8 @@ use super::fields;
 use super::record::{Stamp, Version, VersionedRow};
 use super::table::ROW;
 
-/// The lists whose entries are merged part by part. Entries of other lists contain secrets, which must stay with their
-/// addresses.
+/// The lists of settings whose entries are merged part by part. Entries of other lists are merged whole, because they
+/// contain secrets that must stay with their addresses.
 const LISTS: [&str; 6] =
     ["access.rules", "tags.immutable", "gc.retention", "storage.quotas", "trust.policy", "sync"];
 
@@ -31,7 +32,7 @@ const PATTERNS: [&str; 4] = ["repositories", "tags", "keep_tags", "images"];
 /// The sets that say what a rule is about. If one of them is empty, the rule applies to nothing.
 const SUBJECTS: [&str; 5] = ["repositories", "tags", "images", "users", "actions"];
 
-/// The field that has the stamp of each version whose changed parts were recorded.
+/// A marker field. An edit that records its changed parts also writes this field, with the same stamp.
 const EDITED: &str = "edited";
 
 pub(super) fn is_rule(key: &str) -> bool {
@@ -64,7 +65,7 @@ struct MergedPart<'a> {
     value: &'a Value,
 }
 
-/// The parts of a row in their order; `None` if this release cannot read it.
+/// Splits the text of a row into its parts, in order. `None` if this release cannot read the text.
 fn parts(text: &str) -> Option<Vec<Part>> {
     let mut row: Map<String, Value> = serde_json::from_str(text).ok()?;
     let Value::Object(rule) = row.remove("value")? else {
@@ -131,6 +132,7 @@ pub(super) fn belongs_to_removal(field: &str, value: &Value) -> bool {
     field == ROW || field == EDITED || (field.starts_with("item/") && value.is_null())
 }
 
+/// One of the concurrent versions of a rule.
 struct Edit {
     stamp: Stamp,
     /// Whether the edit recorded which parts it changed. If not, it counts as a write of all parts.
@@ -190,8 +192,8 @@ impl<'a> Concurrent<'a> {
                 if SUBJECTS.contains(&name.as_str()) {
                     return None;
                 }
-                // Keep one item rather than an empty set: without keys or subjects, a trust policy would accept more
-                // than either side does.
+                // Keep one item rather than an empty set. A trust policy that lists no signing keys or signers would
+                // accept more than either side does.
                 merged.push(MergedPart { field, place, value });
             }
         }
@@ -218,6 +220,7 @@ impl<'a> Concurrent<'a> {
         if self.edits.iter().all(|edit| edit.values.get(field) == latest) {
             return latest;
         }
+        // Collect the writes of this part, as stamps with values. The value `None` is a removal.
         let recorded = self.record.field(field).iter();
         let recorded =
             recorded.map(|version| (version.stamp, Some(&version.value).filter(|value| !value.is_null())));
@@ -249,6 +252,7 @@ impl<'a> Concurrent<'a> {
         if !adds_to_several_sets {
             return;
         }
+        // Keep the additions of the edit that lacks the fewest of the merged items.
         let widest =
             self.edits.iter().min_by_key(|edit| merged.iter().filter(|part| lacks(edit, part)).count());
         if let Some(widest) = widest {
@@ -257,7 +261,8 @@ impl<'a> Concurrent<'a> {
     }
 }
 
-/// Merges concurrent writes of a rule order into one row that has the lists of all of them.
+/// Merges concurrent writes of the row that stores the order of rules. The result contains every distinct list from
+/// these writes.
 pub(super) fn all_orders(versions: &[Version]) -> String {
     let mut lists = Vec::new();
     for version in versions {

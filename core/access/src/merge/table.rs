@@ -1,5 +1,10 @@
-//! `Table` holds all merge records of a member. It records local writes, merges the records of other members, derives
-//! the rows, and keeps checksums for repair.
+//! `Table` holds the mergeable records of one member of a swarm, a group of peer nodes that share accounts and
+//! settings. It records local writes, merges the records of other members, and derives the rows (keys with text values)
+//! that the node stores. It also keeps checksums, by which two members find the records in which they differ.
+//!
+//! Each field of a record has one version for each concurrent write. A stamp identifies a write by its time and writer.
+//! Several accounts can have had the same name, and the one that has it now is its holder. A value that names an
+//! account is bound to that account's id, so that the value does not pass to another account of the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -21,10 +26,11 @@ use crate::rows::record::{Public, Token, decode};
 use crate::rows::record::{namespace_of, reached_by};
 use crate::rows::store::RowError;
 
-/// The number of checksums by which two tables are compared. With 10,000 accounts, each covers forty.
+/// The number of buckets. Records are hashed into buckets by key, and tables are compared by one checksum per bucket.
+/// With 10,000 accounts, a bucket holds about forty.
 pub const BUCKETS: usize = 256;
 
-/// The field that holds the text of the row, in every record except an account's.
+/// The name of the field that holds the text of the row. It is used in every record except an account's.
 pub(super) const ROW: &str = "";
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -46,6 +52,7 @@ struct TableRow {
 #[derive(Clone, Debug)]
 pub struct Table {
     entries: BTreeMap<String, TableRow>,
+    /// For each bucket, the XOR of the checksums of its records.
     buckets: [u64; BUCKETS],
     /// Pairs of an account name and the key of a record that is bound to that name.
     dependents: BTreeSet<(String, String)>,
@@ -55,7 +62,8 @@ pub struct Table {
     expiries: BTreeSet<(u64, String)>,
     /// The records that have changed since [`Table::take_changed`].
     changed: BTreeSet<String>,
-    /// The other records whose rows may have changed since then.
+    /// Further records whose rows may have changed since that call, because an account that they are bound to has
+    /// changed.
     affected: BTreeSet<String>,
 }
 
@@ -95,7 +103,8 @@ impl Table {
         &self.buckets
     }
 
-    /// The records after the key `after` in the buckets whose checksums are not `theirs`.
+    /// The records in the buckets whose checksums differ from `theirs`, the checksums of another table. Only keys that
+    /// sort after `after` are returned.
     pub fn differing<'a>(
         &'a self,
         theirs: &'a [u64],
@@ -124,7 +133,8 @@ impl Table {
         self.entries.get(key).is_none_or(|own| own.record.merge(record).checksum(key) != own.checksum)
     }
 
-    /// Whether a record may take a permission away. New accounts and tokens, jobs and first pushes do not.
+    /// Whether merging a record may take a permission away. New accounts, new tokens, jobs, and the fields that record
+    /// the first push to a repository never do.
     pub fn may_restrict(&self, key: &str, record: &VersionedRow) -> bool {
         let Some(own) = self.record(key) else { return key.starts_with(SETTINGS) || key.starts_with(LOGOUT) };
         let mut unseen = record.versions().filter(|(_, version)| !own.has_seen(version.stamp));
@@ -180,7 +190,7 @@ impl Table {
         self.write_fields(key, values, now);
     }
 
-    /// The stamps of the versions of a record that this node has written. Other members cannot know them.
+    /// The stamps of those versions of a record that this node has written. Other members cannot tell which these are.
     pub fn own_stamps(&self, key: &str) -> BTreeSet<Stamp> {
         self.entries.get(key).map(|entry| entry.own.clone()).unwrap_or_default()
     }
@@ -197,7 +207,11 @@ impl Table {
         self.keys(RULES).any(|key| key != FALLBACK_RULE && self.row(key).is_some())
     }
 
-    /// Records whether a writer has left any access rule.
+    /// Sets or clears the fallback rule, which grants nothing.
+    ///
+    /// A writer sets it if access rules remain after its write. If a merge then removes all other rules, the fallback
+    /// rule becomes visible, so that the list of rules is not empty. An empty list would give the users of a password
+    /// file full access.
     fn set_fallback_rule(&mut self, is_wanted: bool, now: Stamp) {
         let is_set = self
             .record(FALLBACK_RULE)
@@ -293,7 +307,8 @@ impl Table {
         self.contested.iter()
     }
 
-    /// The values of the fields that begin with `prefix`, by the rest of their names.
+    /// The winning values of the fields whose names begin with `prefix`. The prefix is stripped from the returned
+    /// names.
     pub(super) fn resolved(&self, key: &str, prefix: &str) -> Fields {
         let all = self.record(key).into_iter().flat_map(|record| record.below(prefix));
         let values = all.filter_map(|(field, versions)| {
@@ -308,6 +323,7 @@ impl Table {
     /// The version of a field that counts: the strictest of the valid ones, and of those the latest.
     fn winner<'a>(&self, key: &str, field: &str, versions: &'a [Version]) -> Option<&'a Version> {
         let record = self.record(key)?;
+        // Strip the account id from the field's name, which is `ID/FIELD` in an account's record.
         let name = field.split_once('/').map_or(field, |(_, name)| name);
         let valid = versions
             .iter()
@@ -350,7 +366,8 @@ impl Table {
         } else {
             None
         };
-        // All members forget at the same midnight, so that their checksums differ only for a moment.
+        // Round up to midnight, so that all members forget the tombstone at the same time and their checksums differ
+        // only for a moment.
         let forget_ms =
             harmless_ms.map(|time_ms| (time_ms / DAY_MS + TOMBSTONE_DAYS + 1).saturating_mul(DAY_MS));
         record.forget_ms = record.forget_ms.max(forget_ms);
@@ -369,6 +386,8 @@ impl Table {
     /// Binds the names in a value to the accounts that have them now.
     fn bindings(&self, key: &str, field: &str, value: &Value) -> Bindings {
         let mut bindings = Bindings::default();
+        // A value becomes invalid when one of its owners is removed, but survives the removal of an account that it
+        // only mentions. An empty id means that no account has the name yet.
         let mut bind = |name: &str, is_owner: bool| {
             if is_account_name(name) {
                 let id = self.holder(name).map(|holder| holder.id).unwrap_or_default();
@@ -393,6 +412,7 @@ impl Table {
             bind(namespace_of(pattern), false);
         } else if matches!(fields::list_of(key), Some("access.administrators" | "access.rules")) {
             let entry = fields::setting(value);
+            // An access rule has a list of users, whereas an entry of `access.administrators` is itself a name.
             let users = entry["users"].as_array().into_iter().flatten().chain([&entry]);
             for name in users.filter_map(Value::as_str) {
                 // A robot is named `OWNER+NAME`.

@@ -1,7 +1,12 @@
 //! Distinguishes teams of the same name by the stamp of their creation.
 //!
-//! Members, grants and groups are bound to that stamp, so they never pass to another team of the same name. Of two
-//! concurrently created teams, the earlier team holds the name.
+//! Nodes that share their accounts can create teams of the same name concurrently. The earlier team then holds the
+//! name. A team's members, grants and groups are bound to its creation stamp (the time and writer of that write), so
+//! they never pass to another team of the same name.
+//!
+//! In an organisation's record, the field `ID/team/TEAM` says that a team exists, and the fields `ID/KIND/TEAM/ITEM`
+//! hold its members, grants and groups. `ID` is the organisation's id. A field has one version for each concurrent
+//! write.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +16,8 @@ use super::account::{self, NameConflict, id_at};
 use super::record::{Bindings, Stamp, Version, VersionedRow};
 use super::table::Table;
 
-/// Prefix of a team's entry in `Bindings::mentions`. No account has such a name, so earlier releases keep the entry and
-/// ignore it.
+/// Prefix of a team's entry in `Bindings::mentions`, a map whose other keys are account names. No account name has this
+/// prefix, so earlier releases keep the entry and ignore it.
 const MENTION: &str = "team:";
 
 /// For a team's member, grant or group field: the name of the field that says whether the team exists.
@@ -32,11 +37,12 @@ fn creations(versions: &[Version]) -> impl Iterator<Item = Stamp> {
     versions.iter().map(|version| version.stamp)
 }
 
+/// The key in `Bindings::mentions` for the team that was created at this stamp.
 fn mention(creation: Stamp) -> String {
     format!("{MENTION}{}", id_at(creation).trim_start_matches('0'))
 }
 
-/// Binds the values of a write with this stamp to their teams.
+/// Binds each value of a write to the creation stamp of its team. A team that this write creates has the stamp `stamp`.
 pub(super) fn bind(record: &VersionedRow, values: &mut [(String, Value, Bindings)], stamp: Stamp) {
     let written: BTreeSet<String> = values.iter().map(|(field, ..)| field.clone()).collect();
     for (field, _, bindings) in values.iter_mut().filter(|(_, value, _)| !value.is_null()) {
@@ -57,7 +63,8 @@ pub(super) fn applies(record: &VersionedRow, field: &str, version: &Version) -> 
     let holder = creations.next();
     match version.bindings.mentions.keys().find(|name| name.starts_with(MENTION)) {
         Some(bound) => holder.is_some_and(|holder| *bound == mention(holder)),
-        // Earlier releases write no binding, but give all fields of a new team one stamp, so compare the stamps.
+        // Earlier releases write no binding, but they give all fields of a new team the same stamp. The version
+        // therefore applies unless it has the creation stamp of a later team.
         None => creations.all(|later| later != version.stamp),
     }
 }
@@ -69,7 +76,8 @@ pub(super) fn has_namesakes(record: &VersionedRow) -> bool {
 }
 
 impl Table {
-    /// The fields in which a later team of this name has another value, each with the value that counts.
+    /// The fields for which a team that lost this name wrote a different value. Each field is returned with the value
+    /// that currently applies.
     fn overruled(&self, organisation: &str, team: &str) -> Vec<(String, Value)> {
         let (Some(holder), Some(record)) =
             (self.holder(organisation), self.record(&account::key(organisation)))
@@ -88,7 +96,8 @@ impl Table {
         overruled.collect()
     }
 
-    /// The teams of an organisation that have lost their names, and with them members, grants or groups.
+    /// The teams of an organisation that have lost their name to an earlier team, and have thereby lost members, grants
+    /// or groups.
     pub(super) fn team_conflicts(&self, organisation: &str) -> Vec<NameConflict> {
         let (Some(holder), Some(record)) =
             (self.holder(organisation), self.record(&account::key(organisation)))
@@ -107,7 +116,8 @@ impl Table {
         conflicts.collect()
     }
 
-    /// Removes what the later teams of a name had.
+    /// Discards the members, grants and groups of the teams that have lost this name, by writing the current values
+    /// again.
     pub(super) fn resolve_team_conflict(&mut self, organisation: &str, team: &str, now: Stamp) {
         self.write_fields(&account::key(organisation), self.overruled(organisation, team), now);
     }
