@@ -1,5 +1,7 @@
-//! Changes of tags and manifests that the nodes of a swarm exchange. A name is a tag or a manifest digest in a
-//! repository, and its newest change wins.
+//! The changes of tags and manifests that the nodes of a swarm exchange.
+//!
+//! A swarm is a group of nodes, its members, that serve each other's images. A name is a tag or a manifest digest in a
+//! repository. Each change of a name has a stamp (a time and a node id), and the change with the newest stamp wins.
 
 use std::fmt;
 
@@ -7,8 +9,8 @@ use dockless_oci::digest::Digest;
 use dockless_oci::name::RepositoryName;
 use dockless_oci::{Reference, hex};
 
-/// The maximum number of changes in one [`Command::MergeChanges`](crate::Command::MergeChanges): about 300 KiB of
-/// journal.
+/// The maximum number of changes in one [`Command::MergeChanges`](crate::Command::MergeChanges). That many take about
+/// 300 KiB in the write-ahead log.
 pub const CHANGES_MAX: usize = 1_000;
 
 /// Bytes of an Ed25519 signature.
@@ -63,7 +65,7 @@ pub struct NameChange {
     pub target: Option<Digest>,
     /// When the change was made, and by which node.
     pub stamp: Stamp,
-    /// Whether users log in to the node that made the change.
+    /// Whether the node that made the change has user accounts, so that users log in to it.
     pub accounts: bool,
     /// That node's signature over the other fields; `None` for changes made on this node, which are signed when they
     /// are sent.
@@ -91,8 +93,8 @@ pub struct Restamp {
     pub repository: RepositoryName,
     /// The tag, or the digest of the manifest.
     pub name: Reference,
-    /// The expected time of the stored change; `None` if none is expected. If it differs, the name has changed
-    /// meanwhile and is skipped.
+    /// The expected time of the stored change; `None` if no change should be stored. If the actual time differs, the
+    /// name has changed meanwhile and is skipped.
     pub from_ms: Option<u64>,
     /// What happens to the stored change.
     pub to: NewStamp,
@@ -101,12 +103,12 @@ pub struct Restamp {
 /// What a [`Restamp`] does. Times are milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewStamp {
-    /// The change is removed, and with it a tag whose manifest this node does not have.
+    /// The change is removed. If the name is a tag whose manifest this node does not have, the tag is removed too.
     Forgotten,
-    /// The node has had the name since this time, and brings it into a swarm. The change is attributed to this node
+    /// This node had the name before it joined the swarm, since the given time. The change is attributed to this node
     /// even if its id changes later.
     Brought(u64),
-    /// The change had a time in the future, and is restamped with this time and this member's id.
+    /// The change had a time in the future, and gets the given time and this node's id instead.
     Corrected(u64),
 }
 
@@ -114,6 +116,6 @@ pub enum NewStamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
     pub node: NodeId,
-    /// Whether users log in to it.
+    /// Whether the node has user accounts, so that users log in to it.
     pub accounts: bool,
 }

@@ -1,4 +1,12 @@
 //! The commands of the ledger, and the reasons to refuse them.
+//!
+//! The ledger is a node's metadata database. It numbers each command and writes it to the journal, its write-ahead log.
+//! A repository links a blob if it has that blob. An orphan is a blob whose file may exist although no repository links
+//! it.
+//!
+//! A cluster is a group of nodes that replicate one ledger with Raft. A swarm is a group of nodes with separate ledgers
+//! that exchange their changes of names. A name is a tag or a manifest digest in a repository. Each change has a stamp
+//! (a time and a node id), and the newest stamp wins.
 
 use bytes::Bytes;
 use dockless_oci::digest::Digest;
@@ -36,14 +44,14 @@ pub enum Command {
         /// Delete it only if it matches this condition.
         only_if: Option<TagCondition>,
     },
-    /// Delete a manifest with the tags of the repository that point to it.
+    /// Delete a manifest, and all tags of the repository that point to it.
     DeleteManifest {
         /// Where the manifest is.
         repository: RepositoryName,
         digest: Digest,
     },
-    /// List the blob as an orphan, unless a repository links it. Submitted before the file of a finished upload gets
-    /// its name, so that a crash leaves no file that the ledger does not know.
+    /// List the blob as an orphan, unless a repository links it. This is submitted before a finished upload is renamed
+    /// to its final path, so that a crash leaves no file that the ledger does not know.
     ExpectBlob {
         /// The blob.
         digest: Digest,
@@ -76,7 +84,7 @@ pub enum Command {
         /// The blob.
         digest: Digest,
     },
-    /// Stamp later changes of names as those of this member of a swarm; `None` stops that.
+    /// Set this node's identity in a swarm, which goes into the stamps of its later changes. `None` stops the stamping.
     SetMember { member: Option<Member> },
     /// Apply changes of other nodes that are newer than those known here. A tag may then point to a manifest that this
     /// node does not have.
@@ -89,18 +97,20 @@ pub enum Command {
         /// At most [`CHANGES_MAX`](crate::CHANGES_MAX).
         names: Vec<Restamp>,
     },
-    /// Store a copy of a manifest of another node, unless it is known to be deleted. This does not count as a change of
-    /// a name.
+    /// Store a copy of another node's manifest, unless the manifest is known to be deleted. This does not count as a
+    /// change of a name.
     CopyManifest(PutManifest),
-    /// Forget deletions from before this time, which every node must know by now. One command looks at the next
+    /// Forget the deletions before `before_ms`, because every node must know them by now. One command looks at the next
     /// thousand changes, so that it does not hold up other commands.
     ForgetDeletions {
         /// Milliseconds since 1970.
         before_ms: u64,
     },
-    /// Remove a manifest or blob from a repository if it is still unused; otherwise only remove it from the list of
-    /// [`Unused`](crate::Unused) content. No change if it was listed again since. Each node of a swarm does this by
-    /// itself, so it does not count as a change of a name.
+    /// Remove a manifest or blob from a repository if it is still unused. If it is in use, only remove it from the list
+    /// of [`Unused`](crate::Unused) content.
+    ///
+    /// Nothing changes if the content was listed again after `since_ms`. Each node of a swarm collects its own garbage,
+    /// so the removal does not count as a change of a name.
     RemoveUnused {
         /// The repository that has the content.
         repository: RepositoryName,
@@ -111,14 +121,15 @@ pub enum Command {
         /// The time of its entry in the list of unused content.
         since_ms: u64,
     },
-    /// Remove a manifest of which other nodes of a swarm have enough copies. Tags may still point to it, because this
-    /// does not count as a change of a name.
+    /// Remove this node's copy of a manifest, because other nodes of the swarm have enough copies. Tags may still point
+    /// to it, because this does not count as a change of a name.
     DropCopy {
         /// The repository that has the content.
         repository: RepositoryName,
         digest: Digest,
     },
-    /// Remove a blob of which other nodes of a swarm have enough copies. Manifests may still reference it.
+    /// Remove this node's copy of a blob, because other nodes of the swarm have enough copies. Manifests may still
+    /// reference it.
     DropBlobCopy {
         /// The repository that has the content.
         repository: RepositoryName,
@@ -129,12 +140,12 @@ pub enum Command {
         /// At most [`PULLS_MAX`]; unknown ones are ignored.
         manifests: Vec<(RepositoryName, Digest)>,
     },
-    /// Change rows of accounts, all or none of them.
+    /// Change rows in the table of accounts, which also holds other small state. Either all changes apply, or none.
     ChangeAccounts {
         /// At most [`ACCOUNT_CHANGES_MAX`](crate::ACCOUNT_CHANGES_MAX).
         changes: Vec<AccountChange>,
     },
-    /// Change which object of a shared bucket holds a blob.
+    /// Change which object holds a blob in the storage bucket that the nodes of a cluster share.
     ChangeShared(SharedChange),
 }
 
@@ -180,7 +191,7 @@ pub struct PutManifest {
     pub facts: ManifestFacts,
     /// The tags to set to it, at most [`TAGS_MAX`].
     pub tags: Vec<Tag>,
-    /// A condition for each of `tags`, or without tags for the manifest itself.
+    /// A condition that each of `tags` must meet. If there are no tags, it applies to the manifest itself.
     pub only_if: Option<TagCondition>,
     /// Refuse if a tag points to another manifest.
     pub immutable_tags: bool,
@@ -189,7 +200,7 @@ pub struct PutManifest {
 }
 
 impl PutManifest {
-    /// Stores a parsed manifest without a tag and without any condition.
+    /// Creates a request to store a parsed manifest without a tag and without any condition.
     #[must_use]
     pub fn of(repository: RepositoryName, record: crate::ManifestRecord) -> Self {
         let crate::ManifestRecord { digest, media_type, bytes, facts } = record;
@@ -293,7 +304,8 @@ pub enum Rejection {
     /// The row of an account is not what [`AccountChange::before`] says.
     #[error("the account {key} was changed meanwhile")]
     AccountChanged { key: String },
-    /// The shared bucket does not hold the blob, or not in this generation.
+    /// The shared bucket does not hold the blob, or holds it under another generation (the random part of the object's
+    /// name).
     #[error("the blob was collected while it was being pushed: push it again")]
     NotStored,
     /// The command exceeds a limit ([`TAGS_MAX`], [`ENTRY_BYTES_MAX`](crate::record::ENTRY_BYTES_MAX)). It gets no

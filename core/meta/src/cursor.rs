@@ -1,12 +1,13 @@
-//! Cursors of webhooks: the number of the last command that each webhook has delivered.
+//! The cursors of webhooks. A cursor is the number of the last command whose events a webhook has delivered.
 //!
-//! The record format is frozen, so the cursors are rows of the table that holds the accounts, under keys of their own.
+//! A command is a numbered change of the ledger, the node's metadata database. The ledger's file formats cannot change,
+//! so the cursors are stored in the existing table of accounts, under their own key prefix.
 
 use crate::{AccountChange, Command, LedgerError, View};
 
 const PREFIX: &str = crate::RowKind::WebhookCursor.prefix();
 
-/// The cursor of one webhook.
+/// The cursor of one webhook. The string is the key of its row.
 #[derive(Clone, Debug)]
 pub struct WebhookCursor(String);
 
@@ -17,7 +18,7 @@ impl WebhookCursor {
         Self(format!("{PREFIX}{url}"))
     }
 
-    /// The last command that was delivered; `None` for a new webhook.
+    /// The number of the last command whose events were delivered; `None` for a new webhook.
     pub fn position(&self, view: &View) -> Result<Option<u64>, LedgerError> {
         Ok(view.row(&self.0)?.and_then(|value| value.parse().ok()))
     }
@@ -29,7 +30,7 @@ impl WebhookCursor {
         Ok(Command::ChangeAccounts { changes: vec![change] })
     }
 
-    /// The command that deletes the cursor; `None` if there is none.
+    /// The command that deletes the cursor; `None` if the cursor does not exist.
     pub fn delete(&self, view: &View) -> Result<Option<Command>, LedgerError> {
         let Some(before) = view.row(&self.0)? else { return Ok(None) };
         let change = AccountChange { key: self.0.clone(), before: Some(before), after: None };

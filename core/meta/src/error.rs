@@ -1,4 +1,7 @@
-//! Errors of the ledger.
+//! Errors of the ledger, a node's metadata database.
+//!
+//! Each change of the ledger is a numbered command, which is first written to the journal (the write-ahead log). The
+//! events of a command say what it changed.
 
 use crate::field::RecordError;
 use crate::tables::TableError;
@@ -12,7 +15,7 @@ pub enum LedgerError {
     /// The disk failed, and it is unknown what was written. Nothing more is written until the ledger is opened again.
     #[error("the ledger takes no more writes until the node starts again: {0}")]
     Failed(String),
-    /// The disk is full, or nearly full so that only deletions are accepted. Nothing was changed.
+    /// The disk is full, or so nearly full that only deletions are accepted. Nothing was changed.
     #[error("the disk of the ledger is full")]
     Full,
     /// The disks of these cluster members are full, so too few members can store the blobs of a manifest. Nothing was

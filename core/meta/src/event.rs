@@ -1,4 +1,8 @@
-//! Events: what a command changed.
+//! Events, which describe what a command changed in the ledger.
+//!
+//! The ledger is a node's metadata database. It numbers its commands and writes them to the journal, its write-ahead
+//! log. A cluster is a group of nodes that replicate one ledger with Raft. A swarm is a group of nodes that serve each
+//! other's images and exchange their changes of tags and manifests.
 
 use dockless_oci::digest::Digest;
 use dockless_oci::name::{RepositoryName, Tag};
@@ -10,7 +14,7 @@ use crate::command::Rejection;
 /// its memory.
 pub const EVENTS_PAGE_MAX: usize = 1_000;
 
-/// One change. The events of a command are in the order in which they are listed here.
+/// One change. The events of a command occur in the order of the variants below.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A manifest was pushed.
@@ -75,7 +79,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// Whether a tag was set to the manifest that it had. Users see no change, so only
+    /// Whether a tag was set to the manifest that it already pointed to. Users see no change, so only
     /// [`View::names_since`](crate::View::names_since) reads such events.
     pub(crate) fn is_renewal(&self) -> bool {
         matches!(self, Self::TagSet { digest, previous: Some(previous), .. } if digest == previous)
@@ -87,29 +91,30 @@ impl Event {
 pub struct Applied {
     /// Its number in the journal; 0 for [`Rejection::TooLarge`], which is refused before a number is assigned.
     pub index: u64,
-    /// The changes, empty if there was nothing to change; or why the command was refused.
+    /// The events of the command, or the reason why it was refused. The list is empty if there was nothing to change.
     pub outcome: Result<Vec<Event>, Rejection>,
 }
 
 /// Where a push or deletion was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// On this node or in its cluster, outside a swarm.
+    /// On this node or in its cluster, while the node was not in a swarm.
     Ledger,
-    /// On this member of a swarm.
+    /// On this node, as a member of a swarm. The stamp has the time of the change and the id of the node.
     Own(Stamp),
     /// On another member, or on this one before it was restored from a backup.
     Merged(Stamp),
 }
 
-/// The pushes and deletions by one command.
+/// The pushes and deletions that one command made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandChanges {
     /// Its number in the journal.
     pub index: u64,
     /// When it was submitted, in milliseconds since 1970; `None` if an older release applied it.
     pub time_ms: Option<u64>,
-    /// The changes. They exclude the results of scans, and the copies that a member of a swarm stores and drops.
+    /// The changes. Results of vulnerability scans are left out. So are the copies of other members' manifests, which a
+    /// member of a swarm stores and drops.
     pub changes: Vec<(ImageChange, Origin)>,
 }
 
@@ -133,8 +138,8 @@ pub struct ImageChange {
     pub digest: Option<Digest>,
 }
 
-/// The changes of images among the events of one command. A manifest that was pushed with tags is one change for each
-/// tag.
+/// Converts the events of one command to changes of images. A manifest that was pushed with tags yields one change for
+/// each tag.
 pub(crate) fn image_changes(events: Vec<Event>) -> Vec<ImageChange> {
     let tagged: Vec<Digest> = events
         .iter()

@@ -1,5 +1,5 @@
-//! The fields of a record: integers, byte strings, names, digests. Decoding never panics, and allocates no more than
-//! the length of the input.
+//! Encodes and decodes the fields of binary records: integers, byte strings, names and digests. Decoding never panics,
+//! and allocates no more than the length of the input.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +72,8 @@ impl FieldWriter {
         self.bytes(value.as_bytes());
     }
 
-    /// One byte for the algorithm, then the digest. These bytes have the same order as [`Digest`].
+    /// Writes one byte for the algorithm, then the raw hash. Encoded digests sort in the same order as [`Digest`]
+    /// values.
     pub(crate) fn digest(&mut self, digest: &Digest) {
         self.byte(algorithm_code(digest.algorithm()));
         self.0.extend(digest.bytes());
@@ -102,7 +103,7 @@ const fn algorithm_code(algorithm: Algorithm) -> u8 {
     }
 }
 
-/// Reads fields from the front.
+/// Reads fields from the front of a byte slice.
 #[derive(Debug)]
 pub(crate) struct FieldReader<'a>(&'a [u8]);
 
@@ -164,7 +165,8 @@ impl<'a> FieldReader<'a> {
         Err(RecordError::Invalid("integer"))
     }
 
-    /// The number of items that follow, each at least one byte long.
+    /// Reads the number of items that follow. Each item takes at least one byte, so the count cannot exceed the number
+    /// of remaining bytes.
     pub(crate) fn count(&mut self) -> Result<usize, RecordError> {
         let count = usize::try_from(self.integer()?).map_err(|_| RecordError::Truncated)?;
         if count > self.0.len() { Err(RecordError::Truncated) } else { Ok(count) }
@@ -209,7 +211,7 @@ impl<'a> FieldReader<'a> {
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T, RecordError>,
     ) -> Result<Vec<T>, RecordError> {
-        // No capacity is reserved: the count is not trusted, and items may take more memory than bytes.
+        // No capacity is reserved: the count is not trusted, and a decoded item may be larger than its encoding.
         let count = self.count()?;
         (0..count).map(|_| read(self)).collect()
     }

@@ -1,4 +1,7 @@
-//! Reads the events of a ledger in order, and says when some were missed.
+//! Reads the events of a ledger in order, and reports when some were missed.
+//!
+//! The ledger is a node's metadata database. Each change of it is a numbered command, whose events say what changed. A
+//! `View` is the ledger after one command. Old events are trimmed (deleted).
 
 use crate::event::EVENTS_PAGE_MAX;
 use crate::{CommandChanges, Event, LedgerError, View};
@@ -6,7 +9,7 @@ use crate::{CommandChanges, Event, LedgerError, View};
 /// A position in the events of a ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventFollower {
-    /// The last command that was read.
+    /// The number of the last command whose events were read.
     after: u64,
 }
 
@@ -17,7 +20,7 @@ pub struct EventFollower {
 pub struct MissedEvents;
 
 impl EventFollower {
-    /// Begins after a command.
+    /// Creates a follower that begins after the command with the number `index`.
     #[must_use]
     pub fn after(index: u64) -> Self {
         Self { after: index }
@@ -29,7 +32,7 @@ impl EventFollower {
         self.after == view.index()
     }
 
-    /// The next events, each with the number of its command; none at the end.
+    /// The next events, each with the number of its command. The list is empty once all events have been read.
     pub fn next_events(
         &mut self,
         view: &View,
@@ -37,7 +40,7 @@ impl EventFollower {
         self.advance(view, view.events(self.after, EVENTS_PAGE_MAX), |(index, _)| *index)
     }
 
-    /// Like [`EventFollower::next_events`], as the pushes and deletions of each command.
+    /// Like [`EventFollower::next_events`], but returns the pushes and deletions of each command.
     pub fn next_changes(
         &mut self,
         view: &View,

@@ -1,8 +1,12 @@
-//! The manifests that a tag has pointed to, for as long as the repository or its bin has them.
+//! The history of a tag: the manifests that it has pointed to. An entry is kept for as long as the repository or its
+//! recycle bin has the manifest.
 //!
-//! The snapshot format is frozen, so the history is stored in the table of accounts, whose rows earlier releases
-//! preserve. Each entry has two rows: `history/REPOSITORY:TAG ORDER DIGEST`, which sorts the latest first, and
-//! `history/REPOSITORY@DIGEST TAG`, whose value is the key of the first row.
+//! The file format of database snapshots cannot change, so the history is stored in the table of accounts, whose rows
+//! earlier releases preserve.
+//!
+//! Each entry has two rows. The entry row has the key `history/REPOSITORY:TAG ORDER DIGEST`, where `ORDER` makes the
+//! latest entry sort first. Its value is the time at which the tag was set, or 0 if that time is unknown. The link row
+//! has the key `history/REPOSITORY@DIGEST TAG`, and its value is the key of the entry row.
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 
@@ -23,15 +27,18 @@ pub struct EarlierTarget {
     pub until_ms: u64,
 }
 
+/// The key prefix of the entry rows of a tag.
 pub(crate) fn of_tag(repository: &RepositoryName, tag: &Tag) -> String {
     format!("{HISTORY_ROWS}{repository}:{tag} ")
 }
 
+/// The key prefix of the link rows of a manifest.
 fn of_manifest(repository: &RepositoryName, digest: &Digest) -> String {
     format!("{HISTORY_ROWS}{repository}@{digest} ")
 }
 
-/// Records the manifest of a tag that is about to be moved or deleted. Skips objects, which have their own versions.
+/// Records the manifest of a tag that is about to be moved or deleted. Skips the tags that name objects of the S3 API,
+/// because objects have their own versions.
 pub(crate) fn note(
     tables: &mut dyn TableWrite,
     repository: &RepositoryName,

@@ -1,8 +1,9 @@
-//! The journal: all accepted commands in order, each synced to disk before it is acknowledged.
+//! The journal: the write-ahead log of a node's metadata database. It has one numbered record for each accepted
+//! command, and syncs the record to disk before the command is acknowledged.
 //!
-//! It consists of segment files in one directory ([`segment`]), each a sequence of frames ([`frame`]). A batch of
-//! commands is appended as one frame, with one write and one sync. After a crash, an incomplete last frame is cut off.
-//! Damage anywhere else is an error, because acknowledged commands follow.
+//! The journal consists of [`segment`] files in one directory. Each segment is a sequence of frames (see [`frame`]). A
+//! batch of commands is appended as one frame, with one write and one sync. After a crash, an incomplete last frame is
+//! cut off. Damage anywhere else is an error, because acknowledged commands follow the damaged place.
 
 mod error;
 pub mod frame;
@@ -25,9 +26,11 @@ pub use error::JournalError;
 pub struct Journal {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
+    /// A new segment is begun when a frame would make the newest segment larger than this.
     segment_bytes: u64,
     /// The number of the first record of each segment, oldest first.
     segments: Vec<u64>,
+    /// The newest segment, to which frames are appended.
     last: Option<LastSegment>,
     /// The number of the next command.
     next: u64,
@@ -45,7 +48,7 @@ struct LastSegment {
 /// The result of opening a journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// Records that were passed to the caller.
+    /// The number of records that were passed to the caller.
     pub replayed: u64,
     /// Bytes of an incomplete last frame that were cut off.
     pub cut_bytes: u64,
@@ -63,8 +66,10 @@ pub fn first_kept(disk: &dyn Disk, directory: &Path) -> Result<Option<u64>, Jour
 }
 
 impl Journal {
-    /// Opens or creates the journal and passes every record after number `after` to `visit`, in order. The caller has
-    /// everything up to `after`, so an empty journal continues from there.
+    /// Opens or creates the journal and passes every record after number `after` to `visit`, in order.
+    ///
+    /// The caller already has all records up to `after`, so the first record of an empty journal gets the number
+    /// `after + 1`.
     ///
     /// # Errors
     /// [`JournalError::Damaged`] if a record after `after` is missing or damaged, [`JournalError::Failed`] if the disk
@@ -101,7 +106,7 @@ impl Journal {
         self.next - 1
     }
 
-    /// The number of the first record that still exists, or of the next one if there is none.
+    /// The number of the first record that still exists, or of the next record if the journal is empty.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.segments.first().copied().unwrap_or(self.next)
@@ -119,7 +124,7 @@ impl Journal {
         self.failed.is_some()
     }
 
-    /// Syncs of files and directories since the journal was opened.
+    /// The number of syncs of files and directories since the journal was opened.
     #[must_use]
     pub const fn syncs(&self) -> u64 {
         self.syncs
@@ -156,7 +161,7 @@ impl Journal {
     /// Deletes the segments that only have records below `first`. The newest segment is kept.
     ///
     /// # Errors
-    /// If the disk fails; no record that is needed was deleted.
+    /// If the disk fails. Even then, all records from `first` on still exist.
     pub fn trim(&mut self, first: u64) -> Result<(), JournalError> {
         while self.segments.len() > 1 && self.segments[1] <= first {
             self.disk.remove(&self.path(self.segments[0])).map_err(io_error("trim"))?;
@@ -216,6 +221,7 @@ impl Journal {
     }
 }
 
+/// The number of the first record of each segment in `directory`, in ascending order.
 fn list_segments(disk: &dyn Disk, directory: &Path) -> Result<Vec<u64>, JournalError> {
     let entries = match disk.list(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

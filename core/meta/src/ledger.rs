@@ -1,4 +1,8 @@
 //! The trait [`Ledger`]: durable storage of repositories, tags and manifests.
+//!
+//! Each change is a command, which gets a number and is written to the journal (the write-ahead log). The command is
+//! then applied to the tables, which hold the current state. A checkpoint makes the tables durable, and a snapshot is a
+//! full copy of the state in a separate file.
 
 pub mod local;
 pub mod memory;
@@ -25,7 +29,7 @@ pub trait Ledger: Send + Sync {
         self.submit_at(command, None).await
     }
 
-    /// Like [`Ledger::submit`], as if it happened at `time_ms` (milliseconds since 1970) if that is given.
+    /// Like [`Ledger::submit`], but the command gets the time `time_ms` (milliseconds since 1970). `None` means now.
     ///
     /// # Errors
     /// As [`Ledger::submit`].
@@ -38,8 +42,10 @@ pub trait Ledger: Send + Sync {
     /// [`LedgerError::Stopped`].
     fn check(&self) -> Result<(), LedgerError>;
 
-    /// A consistent view of everything, including all changes whose [`Ledger::submit`] returned. Cheap; do not keep it
-    /// for long, because the disk space of what it shows cannot be reused meanwhile.
+    /// A consistent view of everything, including all changes whose [`Ledger::submit`] returned.
+    ///
+    /// A view is cheap to create. Do not keep it for long, because the disk space of its data cannot be reused while
+    /// the view exists.
     ///
     /// # Errors
     /// [`LedgerError::Stopped`], or [`LedgerError::Damaged`] if the tables cannot be read.
@@ -48,16 +54,18 @@ pub trait Ledger: Send + Sync {
     /// The number of the last applied command; updated after the change is visible.
     fn applied(&self) -> watch::Receiver<u64>;
 
-    /// Events of the commands after number `after`, in order, each with the number of its command. All events of a
-    /// command are returned together, so that a page can exceed `limit` (at most
-    /// [`EVENTS_PAGE_MAX`](crate::event::EVENTS_PAGE_MAX)) by the events of one command. The number of a command never
-    /// changes: a reader can store it and continue from there after a restart.
+    /// Returns the events of the commands after number `after`, in order, each with the number of its command.
+    ///
+    /// `limit` is capped at [`EVENTS_PAGE_MAX`](crate::event::EVENTS_PAGE_MAX). All events of a command are returned
+    /// together, so the last command can make a page exceed `limit`. The number of a command never changes: a reader
+    /// can store it and continue from there after a restart.
     ///
     /// # Errors
     /// [`LedgerError::Trimmed`] if events after `after` have been deleted.
     async fn events(&self, after: u64, limit: usize) -> Result<Vec<(u64, Event)>, LedgerError>;
 
-    /// Whether other nodes apply the same commands. The file of a linked blob may then still be on its way to this node.
+    /// Whether other nodes apply the same commands. If so, a repository may list a blob whose file has not reached this
+    /// node yet.
     fn is_replicated(&self) -> bool {
         false
     }
@@ -66,6 +74,6 @@ pub trait Ledger: Send + Sync {
     /// again.
     ///
     /// # Errors
-    /// The first error while doing so; the journal still has everything that was acknowledged.
+    /// The first error of these steps. The journal still has everything that was acknowledged.
     async fn stop(&self) -> Result<(), LedgerError>;
 }

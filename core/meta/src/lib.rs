@@ -1,8 +1,9 @@
 //! The ledger: a node's durable record of repositories, tags, manifests and the blobs that they use.
 //!
-//! Every change is a [`Command`]: it gets a number and a place in the [journal], is synced to disk there, and is then
-//! applied to the [tables] by one pure function, [`apply`](apply::apply). The tables can always be rebuilt from a
-//! [snapshot] and the journal after it.
+//! Every change is a [`Command`]: it gets a number and is synced to disk in the [journal], the write-ahead log. The
+//! command is then applied to the [tables], which hold the current state, by one pure function,
+//! [`apply`](apply::apply). The tables can always be rebuilt from a [snapshot] (a full copy of an earlier state) and
+//! the later commands in the journal.
 
 mod account;
 mod answer;

@@ -1,8 +1,9 @@
-//! Commands as bytes that every later release can read.
+//! Encodes commands as records that every later release can read. A command is a change of a node's metadata database,
+//! and the records are stored in the journal, its write-ahead log.
 //!
-//! A record is one byte with the version, followed by the layout of that version ([`v1`]). The layout of a released
-//! version never changes: a new version is added, and the old one is still read. Tests compare golden bytes and the
-//! files under `fixtures/`.
+//! A record is a version byte, followed by fields in the layout of that version (for example, [`v1`]). Each version
+//! encodes its own set of commands. The layout of a released version never changes: a new version is added, and the old
+//! one is still read. Tests compare golden bytes and the files under `fixtures/`.
 
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,8 @@ use crate::command::{Command, JournalEntry, PULLS_MAX, Rejection, TAGS_MAX};
 pub use crate::field::RecordError;
 use crate::shared_blob::{RETIRED_MAX, SharedChange};
 
-/// The maximum length of a record: a manifest of 4 MiB, what was parsed from it (which is shorter), and tags.
+/// The maximum length of a record. It has room for a manifest of 4 MiB, the fields parsed from the manifest (which are
+/// shorter), and tags.
 pub const ENTRY_BYTES_MAX: usize = 9 << 20;
 
 /// Encodes a command that was accepted at `time_ms` (milliseconds since 1970). The number of the command is not
@@ -36,7 +38,7 @@ pub fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
         .unwrap_or_else(|| v1::encode(time_ms, command))
 }
 
-/// Decodes the record with this number.
+/// Decodes a record. `index` is the number of its command, which the record does not contain.
 ///
 /// # Errors
 /// If the bytes are not a record, or the record has a version that this release does not know.

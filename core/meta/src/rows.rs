@@ -1,8 +1,10 @@
-//! The layout of keys and values in the tables.
+//! The layout of keys and values in the tables of a node's metadata database.
 //!
-//! The repository in a key ends with a zero byte, which no name contains, and a digest has a known length. So the rows
-//! of a repository, or of a manifest in it, are one range, sorted by name. The tables can always be rebuilt from a
-//! snapshot and the journal, so a change of the layout only needs another [`FORMAT`].
+//! In a key, the repository name is followed by a zero byte, which no name contains, and a digest has a known length.
+//! So the rows of one repository form one sorted range, and so do the rows of one manifest in it.
+//!
+//! The tables can always be rebuilt from a snapshot and the write-ahead log of numbered commands. So a change of the
+//! layout only needs a new [`FORMAT`].
 
 pub(crate) mod revision;
 
@@ -24,13 +26,14 @@ use crate::field::RecordError;
 use crate::field::{FieldReader, FieldWriter};
 use crate::tables::{RANGE_ROWS_MAX, Row, Table, TableError, TableRead};
 
-/// The version of the layout. Tables with another one are rebuilt.
+/// The version of the layout. Tables with an unknown version are rebuilt.
 pub(crate) const FORMAT: u64 = 2;
 
-/// The layout without [`Table::Unused`], which is added when such tables are opened.
+/// The version of the older layout, which lacks [`Table::Unused`]. That table is added when the tables are opened.
 pub(crate) const FORMAT_WITHOUT_UNUSED: u64 = 1;
 
-/// The key of the row in [`Table::Accounts`] that says which command last changed any other row, as a decimal number.
+/// The key of a special row in [`Table::Accounts`]. Its value is the decimal number of the last command that changed
+/// any other row of that table.
 pub(crate) const ACCOUNTS_REVISION: &[u8] = b"";
 
 /// Keys of [`Table::Meta`].
@@ -41,11 +44,12 @@ pub(crate) mod meta {
     pub(crate) const APPLIED: &[u8] = b"applied";
     /// The first command whose events still exist, an integer; 1 if missing.
     pub(crate) const EVENTS_FROM: &[u8] = b"events-from";
-    /// This node as a member of a swarm, if it is one.
+    /// This node's identity in its swarm (nodes that serve each other's images); missing outside a swarm.
     pub(crate) const MEMBER: &[u8] = b"member";
-    /// How far this node has applied the log of its cluster, in the format of the cluster; if it is in one.
+    /// How far this node has applied the Raft log of its cluster, as opaque bytes; missing outside a cluster.
     pub(crate) const PROGRESS: &[u8] = b"progress";
-    /// The key of the change at which the next `ForgetDeletions` continues; missing if it starts from the beginning.
+    /// The key in the table of changes at which the next `ForgetDeletions` command continues; missing if that command
+    /// starts from the beginning.
     pub(crate) const FORGET_FROM: &[u8] = b"forget-from";
     pub(crate) const TOTALS: &[u8] = b"totals";
 }
@@ -56,7 +60,7 @@ impl From<RecordError> for TableError {
     }
 }
 
-/// A key or value that is text.
+/// Decodes a key or value as UTF-8 text.
 pub(crate) fn text(bytes: &[u8]) -> Result<String, TableError> {
     let text = std::str::from_utf8(bytes).map_err(|_| RecordError::Invalid("text"))?;
     Ok(text.to_owned())
@@ -170,6 +174,8 @@ impl Totals {
     }
 }
 
+/// Encodes the row of an orphan: a blob file that no repository has. `expected` is true if an upload has announced the
+/// file and may still publish it.
 pub(crate) fn encode_orphan(since_ms: u64, expected: bool) -> Vec<u8> {
     let mut writer = FieldWriter::with_capacity(11);
     writer.integer(since_ms);
@@ -267,7 +273,7 @@ pub(crate) fn referenced_by(
     Ok(references.first().map(|row| decode_digest(&row.key[prefix.len()..])).transpose()?)
 }
 
-/// Visits the rows from `from` to before `until`, a page at a time, until `visit` breaks.
+/// Visits the rows with keys in `from..until`, a page at a time, until `visit` breaks.
 pub(crate) fn each(
     tables: &dyn TableRead,
     table: Table,
@@ -294,8 +300,8 @@ pub(crate) fn each(
     }
 }
 
-/// Rows that are read at once: enough to make the cost of a call small, but few for manifests, which have up to 4 MiB
-/// each.
+/// The number of rows that are read at once. Large pages keep the cost per row low. But `Contents` gets small pages,
+/// because each of its rows is a manifest of up to 4 MiB.
 const fn page_rows(table: Table) -> usize {
     const PAGE_ROWS: usize = 256;
     const { assert!(PAGE_ROWS <= RANGE_ROWS_MAX) };

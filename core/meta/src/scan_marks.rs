@@ -1,7 +1,9 @@
-//! Marks the commands that store or remove scan results, to tell them from pushes even after the manifests are gone.
+//! Marks the database commands that store or remove the results of vulnerability scans. A result is a manifest, so only
+//! the mark distinguishes such a command from a user's push or deletion once the manifest is gone.
 //!
-//! The mark is not a field of the event, because a member of a cluster can go back to a release that does not know it.
-//! Instead, a command that stores or removes a result gets a row of its own, which is trimmed with the events.
+//! The mark is not a field of the command's events, because a node of a cluster may be downgraded to a release that
+//! would not know the field. Instead, the mark is a separate row with the digests of the results. That row is deleted
+//! together with the events.
 
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -23,6 +25,7 @@ fn key_of(index: u64) -> Vec<u8> {
     [PREFIX, &key::of_index(index)].concat()
 }
 
+/// Whether a manifest with these parsed fields is a scan result or a scan request.
 pub(crate) fn is_scan(facts: &ManifestFacts) -> bool {
     facts.subject.is_some() && facts.artifact_type.as_ref().is_some_and(|kind| kind.starts_with(SCAN_TYPES))
 }
@@ -70,6 +73,7 @@ pub(crate) fn leave_out<T>(
     index: u64,
     changes: &mut Vec<(ImageChange, T)>,
 ) -> Result<(), TableError> {
+    // Tagged changes always stay, so the mark need not be read if there are no others.
     if changes.iter().all(|(change, _)| change.tag.is_some()) {
         return Ok(());
     }
@@ -82,7 +86,7 @@ pub(crate) fn leave_out<T>(
     Ok(())
 }
 
-/// Deletes up to `limit` rows of commands before `first`.
+/// Deletes up to `limit` marks of the commands before number `first`.
 pub(crate) fn trim(tables: &mut dyn TableWrite, first: u64, limit: usize) -> Result<(), TableError> {
     for row in tables.range(Table::Meta, PREFIX, Some(&key_of(first)), limit)? {
         tables.delete(Table::Meta, &row.key)?;

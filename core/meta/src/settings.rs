@@ -1,23 +1,26 @@
-//! Settings of the ledger.
+//! Settings of the ledger, a node's metadata database.
+//!
+//! The ledger writes each change to the journal (the write-ahead log) and applies it to the tables. A checkpoint makes
+//! the tables durable. A snapshot is a full copy of the state, from which the tables can be rebuilt.
 
 use std::time::Duration;
 
 /// Settings of a [`LocalLedger`](crate::ledger::local::LocalLedger).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The longest time between checkpoints of the tables. Changes since the last one are applied again after a crash,
-    /// which takes less time than applying them the first time.
+    /// The longest time between checkpoints of the tables. After a crash, the changes since the last checkpoint are
+    /// replayed, which is faster than their first application.
     pub checkpoint_every: Duration,
-    /// Bytes of journal after which a checkpoint is written immediately.
+    /// A checkpoint is written immediately once the journal has grown by this many bytes since the last one.
     pub checkpoint_bytes: u64,
     /// How often a snapshot is written if there are changes.
     pub snapshot_every: Duration,
-    /// How many snapshots are kept, at least one. The journal is kept from the oldest of them.
+    /// How many snapshots are kept, at least one. The journal keeps all changes since the oldest snapshot.
     pub snapshots_kept: usize,
     /// Bytes after which the journal continues in a new segment file.
     pub segment_bytes: u64,
-    /// Memory for pages of the tables, for reads and unwritten changes together. The default has room for the inner
-    /// pages of the tables of some million tags.
+    /// The size in bytes of the tables' page cache, which also holds unwritten changes. The default has room for the
+    /// inner B-tree pages of a few million tags.
     pub cache_bytes: usize,
 }
 

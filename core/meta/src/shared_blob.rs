@@ -1,7 +1,13 @@
-//! Blobs in a bucket that the members of a cluster share: which object holds each of them (ADR 22).
+//! Tracks which object holds each blob in a storage bucket that the nodes of a cluster share (ADR 22).
 //!
-//! The name of an object has a random generation. A generation that has left the ledger never returns, so its object may
-//! be deleted at any later time. The rows are in the table of accounts, which every snapshot has.
+//! The ledger, the cluster's metadata database, has one row for each such blob. The rows are in the table of accounts,
+//! because every snapshot of the ledger includes that table.
+//!
+//! The name of an object includes a random number, its generation. Once the ledger has given up a generation, that
+//! generation is never used again. So its object can safely be deleted at any later time.
+//!
+//! A push first claims the blob, which protects the object from garbage collection. It then uploads the object,
+//! confirms the upload, and links the blob (adds it to a repository).
 
 use dockless_oci::digest::Digest;
 use dockless_oci::name::RepositoryName;
@@ -9,10 +15,10 @@ use dockless_oci::name::RepositoryName;
 use crate::field::RecordError;
 use crate::tables::{Table, TableError, TableRead};
 
-/// The maximum number of objects in one [`SharedChange::Retire`]: about 40 KiB of journal.
+/// The maximum number of objects in one [`SharedChange::Retire`]. That many take about 40 KiB in the write-ahead log.
 pub const RETIRED_MAX: usize = 1_000;
 
-/// The key prefix of these rows. It sorts after the rows that are read as accounts.
+/// The key prefix of these rows. It sorts after the keys of the actual accounts in the same table.
 pub(crate) const ROWS: &str = crate::RowKind::SharedBlob.prefix();
 
 /// The object that holds a blob, or is about to.
@@ -22,7 +28,7 @@ pub struct SharedBlob {
     pub generation: u64,
     /// The size of the blob in bytes.
     pub size: u64,
-    /// Whether the bucket has confirmed the object.
+    /// Whether the upload of the object has been confirmed.
     pub is_stored: bool,
     /// When a push last announced that it will link the blob, in milliseconds since 1970; 0 once the blob is linked.
     pub claimed_ms: u64,
@@ -31,7 +37,7 @@ pub struct SharedBlob {
 /// A change of the blobs in a shared bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SharedChange {
-    /// Announce a push. A blob without an object gets `generation`; otherwise it keeps its own.
+    /// Announce a push. A blob without an object gets `generation`; any other blob keeps its current generation.
     Claim {
         /// The blob.
         digest: Digest,
@@ -39,7 +45,8 @@ pub enum SharedChange {
         size: u64,
         /// A random number that no other command proposes.
         generation: u64,
-        /// A generation whose object was found missing, and which the blob gives up if it still has it.
+        /// A generation whose object was found missing. If that is still the blob's generation, `generation` replaces
+        /// it.
         replaces: Option<u64>,
     },
     /// Record that the bucket has an object. Refused if the blob no longer has this generation.
@@ -48,7 +55,7 @@ pub enum SharedChange {
         digest: Digest,
         /// The generation that was uploaded.
         generation: u64,
-        /// False if no link will follow, because the blob was only moved.
+        /// Whether the claim stays. False if no `Link` will follow, for example because the blob was only moved.
         keeps_claim: bool,
     },
     /// As [`Command::LinkBlob`](crate::Command::LinkBlob), but refused unless the blob is stored. Ends the claim.
@@ -84,7 +91,7 @@ impl SharedBlob {
         Ok(value.map(|value| Self::decode(&String::from_utf8_lossy(&value))).transpose()?)
     }
 
-    /// The blob in a row of the table of accounts, if it is one.
+    /// Parses a row of the table of accounts; `None` if the row does not describe a shared blob.
     pub(crate) fn of_row(key: &str, value: &str) -> Option<(Digest, Self)> {
         let digest = Digest::parse(key.strip_prefix(ROWS)?).ok()?;
         let blob = Self::decode(value).ok()?;

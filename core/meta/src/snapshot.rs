@@ -1,8 +1,10 @@
-//! Snapshots: the whole ledger after one command, as compressed lines of JSON.
+//! Snapshots: full copies of the ledger, a node's metadata database, as compressed lines of JSON.
 //!
-//! A snapshot has only what cannot be derived ([`mod@line`]); loading one creates the derived rows again, so snapshots
-//! do not depend on the layout of the tables. They are kept as `<20 digits of the command's number>.jsonl.zst` in one
-//! directory.
+//! Each change of the ledger is a numbered command, and a snapshot has the number of the last command that it includes.
+//! The snapshots are files in one directory, named `<number in 20 digits>.jsonl.zst`.
+//!
+//! A snapshot has only the data that cannot be derived (see [`mod@line`]). Loading it creates the derived rows again,
+//! so snapshots do not depend on the layout of the ledger's tables.
 
 pub mod line;
 mod stream;
@@ -31,7 +33,8 @@ use crate::shared_blob::SharedBlob;
 use crate::tables::{Row, Table, TableError, TableRead, TableWrite, Tables};
 use crate::view::View;
 
-/// Speed matters more than size: few snapshots are kept, and backups and new members wait for one.
+/// Speed matters more than size: few snapshots are kept, and backups and new cluster members must wait while a snapshot
+/// is written.
 const COMPRESSION_LEVEL: i32 = 1;
 
 /// Lines that are loaded into the tables in one transaction.
@@ -107,15 +110,15 @@ pub fn write(disk: &Arc<dyn Disk>, directory: &Path, time_ms: u64, view: &View) 
 /// How the rows in a snapshot differ from those of the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowEdits {
-    /// The prefixes of the keys of accounts that are left out.
+    /// Rows in the table of accounts are left out if their keys begin with one of these prefixes.
     pub left_out: &'static [&'static str],
-    /// Keys that the ledger does not have, with their values.
+    /// Additional rows for the table of accounts, as keys and values.
     pub added: Vec<(String, String)>,
-    /// Blobs that the ledger does not link.
+    /// Additional blobs of repositories, which the ledger itself does not list.
     pub added_blobs: Vec<line::Blob>,
 }
 
-/// As [`write()`], for a snapshot that leaves the node.
+/// Like [`write()`], but applies `edits`. This is for snapshots that leave the node, such as backups.
 ///
 /// # Errors
 /// As [`write()`].
@@ -129,7 +132,8 @@ pub fn write_edited(
     write_file(disk, directory, time_ms, view, Orphans::Included, edits)
 }
 
-/// Writes what all nodes of a cluster have in common: everything but the files of this node.
+/// Writes what all nodes of a cluster have in common: everything except the list of this node's blob files that no
+/// repository has.
 ///
 /// # Errors
 /// As [`write()`].
@@ -175,7 +179,8 @@ fn write_file(
     rename_durable(&**disk, &unfinished, &path).map_err(io("rename"))
 }
 
-/// Deletes all but the newest `kept` snapshots, and unfinished ones. Returns the number of the oldest that is left.
+/// Keeps the newest `kept` snapshots (at least one), and deletes the others and all unfinished files. Returns the
+/// number of the oldest remaining snapshot.
 pub fn prune(disk: &dyn Disk, directory: &Path, kept: usize) -> Result<Option<u64>, SnapshotError> {
     let found = list(disk, directory)?;
     let surplus = found.len().saturating_sub(kept.max(1));
@@ -203,7 +208,8 @@ pub fn load(
     load_counting(disk, directory, index, tables, &|_| ())
 }
 
-/// As [`load`]. After each transaction, calls `loaded` with the number of lines that a full transaction loads.
+/// Like [`load`], but reports progress: after each transaction it calls `loaded` with `LINES_PER_WRITE`, even if the
+/// last transaction had fewer lines.
 pub(crate) fn load_counting(
     disk: &Arc<dyn Disk>,
     directory: &Path,
@@ -215,6 +221,7 @@ pub(crate) fn load_counting(
     let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
     let decoder = zstd::Decoder::new(DiskReader::new(file)).map_err(failed("read", &path))?;
     let mut lines = LineReader { path: &path, input: BufReader::new(decoder), line: Vec::new(), count: 0 };
+    // Check the header. Its version decides the layout of the tables: old snapshots lack the list of unused content.
     let format = match lines.next()? {
         Line::Snapshot(header) if !(line::VERSION..=line::ACCOUNTS_VERSION).contains(&header.version) => {
             return Err(lines.damaged(format!("it has version {}, which is not known", header.version)));
@@ -229,7 +236,7 @@ pub(crate) fn load_counting(
 
     let mut has_ended = false;
     while !has_ended {
-        // A transaction can only fail with a `TableError`, so other errors are passed out here.
+        // A transaction can only fail with a `TableError`, so this variable carries any other error out of the closure.
         let mut snapshot_error = None;
         let written = tables.write(&mut |tables| {
             match load_lines(&mut lines, tables) {
@@ -256,11 +263,13 @@ pub(crate) fn load_counting(
 pub enum BlobFact {
     /// A repository has the blob, with this size.
     Linked(u64),
-    /// A shared bucket has this generation of the blob.
+    /// A cluster's shared storage bucket has the blob. The number is the generation, the random part of the object's
+    /// name.
     Stored(u64),
 }
 
-/// Passes the blobs of the snapshot `file` to `each`: not sorted, and once for each repository. `path` is for errors.
+/// Passes the blobs of the snapshot `file` to `each`, unsorted. A blob is passed once for each repository that has it.
+/// `path` is only used in error messages.
 ///
 /// # Errors
 /// [`SnapshotError::Damaged`] if it is incomplete or damaged; [`SnapshotError::Io`] if `each` fails.
@@ -285,7 +294,7 @@ pub fn read_blobs(
     })
 }
 
-/// Passes the lines of the snapshot `file` to `each`, until `each` breaks. `path` is for errors.
+/// Passes the lines of the snapshot `file` to `each`, until `each` breaks. `path` is only used in error messages.
 ///
 /// # Errors
 /// As [`read_blobs`].
@@ -370,7 +379,7 @@ fn write_lines<W: Write>(
             Ok(Line::Orphan(line::Orphan { digest, since_ms, expected }))
         })?;
     }
-    // These come after the orphans, because loading a link removes the blob from the list of orphans.
+    // Write the added blobs after the orphans, so that loading them removes them from the list of orphans.
     for blob in &edits.added_blobs {
         lines.put(&Line::Blob(blob.clone()))?;
     }
@@ -483,7 +492,7 @@ impl<R: BufRead> LineReader<'_, R> {
     }
 }
 
-/// Loads some lines into the tables; true if the last one was among them.
+/// Loads up to `LINES_PER_WRITE` lines into the tables. Returns true if the end of the snapshot was reached.
 fn load_lines<R: BufRead>(
     lines: &mut LineReader<'_, R>,
     tables: &mut dyn TableWrite,
@@ -555,6 +564,7 @@ fn parse_file_name(name: &str) -> Option<u64> {
     digits.parse().ok()
 }
 
+/// Returns a function that adds the operation and the path to an I/O error.
 fn failed(doing: &'static str, path: &Path) -> impl Fn(io::Error) -> SnapshotError {
     let path = path.to_owned();
     move |error| SnapshotError::Io { doing, path: path.clone(), error }

@@ -1,4 +1,6 @@
 //! The trait [`Tables`]: ordered maps of bytes, in memory or in a file.
+//!
+//! The tables hold the current state of a node's metadata database. Each change of that state is a numbered command.
 
 pub mod memory;
 pub mod redb;
@@ -23,39 +25,40 @@ pub enum Table {
     Catalog,
     /// Tags of a repository.
     Tags,
-    /// Tags by the manifest that they point to, with the time at which each tag was set.
+    /// For each manifest, the tags that point to it, with the time at which each tag was set.
     Tagged,
     /// Manifests of a repository, without their bytes.
     Manifests,
     /// What was parsed from a manifest of a repository.
     Facts,
-    /// The bytes of manifests, stored once.
+    /// The bytes of each manifest, stored once for all repositories.
     Contents,
-    /// Repositories by the manifests that they have.
+    /// For each manifest, the repositories that have it.
     ContentHolders,
-    /// Manifests of a repository by the content that they reference.
+    /// For each blob or manifest in a repository, the manifests that reference it.
     References,
-    /// Manifests of a repository by their subject.
+    /// For each subject in a repository, the manifests that refer to it.
     Referrers,
     /// Blobs of a repository.
     Links,
-    /// Repositories by the blobs that they have.
+    /// For each blob, the repositories that have it.
     Holders,
     /// Blobs that at least one repository has.
     Blobs,
-    /// Blobs without a link whose file may still exist.
+    /// Blobs that no repository has, but whose files may still exist.
     Orphans,
-    /// The events of each command, by its number.
+    /// The events that say what each command changed, by the number of the command.
     Events,
-    /// The newest known change of each name, for the other nodes of a swarm.
+    /// The newest known change of each tag and manifest. Nodes that serve each other's images (a swarm) exchange these.
     Changes,
     /// Manifests and blobs of a repository that may be unused, with the time at which each was listed.
     Unused,
     /// When manifests of a repository were last pulled.
     Pulled,
-    /// Accounts by their keys. The row with the empty key has the number of the command that last changed another row.
+    /// Accounts and other small state, by key. The row with the empty key has the number of the command that last
+    /// changed another row.
     Accounts,
-    /// Manifests that are objects, by their names.
+    /// The manifests that store objects of the S3 API, by the name of the object.
     Objects,
 }
 
@@ -131,8 +134,8 @@ pub trait TableRead {
     /// The value of a key.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError>;
 
-    /// The first `limit` (at most [`RANGE_ROWS_MAX`]) rows from `from` to before `until`, or to the end, in the order
-    /// of their bytes.
+    /// Returns the first `limit` rows (at most [`RANGE_ROWS_MAX`]) with keys in `from..until`, in byte order. If
+    /// `until` is `None`, the range extends to the end of the table.
     fn range(
         &self,
         table: Table,
@@ -163,7 +166,7 @@ pub trait Tables: Send + Sync {
     /// survive a crash only after the next [`Tables::checkpoint`]. Waits while another transaction runs.
     ///
     /// # Errors
-    /// Those of `work` or of the tables. After an error of the tables they may refuse further changes.
+    /// If `work` or the tables fail. Tables that have failed may refuse further changes.
     fn write(&self, work: Work<'_>) -> Result<(), TableError>;
 
     /// Makes everything that was written durable.

@@ -1,4 +1,9 @@
-//! A snapshot of the tables, and all queries of it.
+//! `View`: a read-only snapshot of the ledger (a node's metadata database), with all queries.
+//!
+//! Each change of the ledger is a numbered command, whose events say what it changed.
+//!
+//! A swarm is a group of nodes, its members, that exchange their changes of names. A name is a tag or a manifest digest
+//! in a repository. Each such change has a stamp (a time and a node id), and the newest stamp wins.
 
 mod bin;
 mod history;
@@ -74,7 +79,8 @@ impl View {
         Ok(value.map(|value| rows::decode_digest(&value)).transpose()?)
     }
 
-    /// A manifest that the repository holds, with its bytes. No trust policy applies, so it is not for clients.
+    /// A manifest that the repository holds, with its bytes. This does not check the trust policy, so the result must
+    /// not be served directly to clients.
     pub fn manifest_record(
         &self,
         repository: &RepositoryName,
@@ -129,7 +135,7 @@ impl View {
         Ok(value.map(|value| rows::decode_integer(&value)).transpose()?)
     }
 
-    /// The blobs that some repository holds, each once with its size, in the order of their digests.
+    /// The blobs that at least one repository holds, each listed once with its size, in the order of their digests.
     pub fn blobs(&self, after: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, u64)>, LedgerError> {
         let after = after.map(key::of_digest);
         self.page(Table::Blobs, &[], after.as_deref(), limit, |row| {
@@ -171,8 +177,8 @@ impl View {
         })
     }
 
-    /// The first manifests, or blobs, whose SHA-256 digest begins with these hexadecimal digits, each with a repository
-    /// that holds it. Text that is not hexadecimal finds nothing.
+    /// Finds manifests or blobs (as `kind` says) whose SHA-256 digest begins with `digits`, each with a repository that
+    /// holds it. Text that is not hexadecimal finds nothing.
     pub fn holders_by_digits(
         &self,
         kind: ReferenceKind,
@@ -181,7 +187,8 @@ impl View {
     ) -> Result<Vec<(Digest, RepositoryName)>, LedgerError> {
         let Ok(lowest) = Digest::parse(&format!("sha256:{digits:0<64}")) else { return Ok(Vec::new()) };
         let table = if kind == ReferenceKind::Blob { Table::Holders } else { Table::ContentHolders };
-        // The key begins with one byte for the algorithm, then one for every two digits. `retain` checks an odd digit.
+        // The key begins with one byte for the algorithm, then one for every two digits. If the number of digits is
+        // odd, the prefix omits the last digit, and `retain` below checks it.
         let prefix = &key::of_digest(&lowest)[..=digits.len() / 2];
         let mut holders = self.page(table, prefix, None, limit, |row| {
             let (digest, repository) = key::split_digest(&row.key)?;
@@ -196,7 +203,7 @@ impl View {
         Ok(self.tables.get(Table::Repositories, repository.as_str().as_bytes())?.is_some())
     }
 
-    /// The tags of a repository with what they point to. `after` need not be a tag.
+    /// The tags of a repository with what they point to. `after` may be any text, not only an existing tag.
     pub fn tags(
         &self,
         repository: &RepositoryName,
@@ -220,7 +227,8 @@ impl View {
         Ok(rows::tagged_since(&*self.tables, repository, digest, tag)?)
     }
 
-    /// All tags of a repository, in no useful order, each with the time of [`View::tagged_since`] or 0.
+    /// All tags of a repository, in no useful order. Each comes with its time from [`View::tagged_since`], or with 0 if
+    /// that time is unknown.
     pub fn tag_times(&self, repository: &RepositoryName) -> Result<Vec<(u64, Tag)>, LedgerError> {
         let prefix = key::of_repository(repository);
         let mut tags = Vec::new();
@@ -250,7 +258,7 @@ impl View {
         self.page(Table::Tagged, &prefix, None, limit, |row| key::tag(&row.key[prefix.len()..]))
     }
 
-    /// The repositories that hold a manifest. `after` need not be a repository.
+    /// The repositories that hold at least one manifest. `after` may be any text, not only an existing repository.
     pub fn repositories(
         &self,
         after: Option<&str>,
@@ -259,7 +267,7 @@ impl View {
         self.page(Table::Catalog, &[], after.map(str::as_bytes), limit, |row| key::repository(&row.key))
     }
 
-    /// Descriptors of the manifests of a repository whose subject is `subject`, which need not exist.
+    /// The descriptors of the repository's manifests that have this subject. The subject itself need not exist.
     pub fn referrers(
         &self,
         repository: &RepositoryName,
@@ -308,20 +316,20 @@ impl View {
         Ok(value.map(|value| Totals::decode(&value)).transpose()?.unwrap_or_default())
     }
 
-    /// The blobs whose file may exist without a link.
+    /// The orphans: blobs that no repository holds, but whose files may still exist.
     pub fn orphans(&self, after: Option<&Digest>, limit: usize) -> Result<Vec<OrphanBlob>, LedgerError> {
         let after = after.map(key::of_digest);
         self.page(Table::Orphans, &[], after.as_deref(), limit, |row| Ok(rows::decode_orphan(row)?))
     }
 
-    /// The entry of a blob in the list of orphans: files that may exist although no repository links them.
+    /// The entry of a blob in the list of orphans.
     pub fn orphan(&self, digest: &Digest) -> Result<Option<OrphanBlob>, LedgerError> {
         let key = key::of_digest(digest);
         let Some(value) = self.tables.get(Table::Orphans, &key)? else { return Ok(None) };
         Ok(Some(rows::decode_orphan(&Row { key: key.into(), value })?))
     }
 
-    /// The manifests, or blobs, that may be unused, by repository and digest, after `after`.
+    /// The manifests or blobs (as `kind` says) that may be unused, sorted by repository and digest.
     pub fn unused(
         &self,
         kind: ReferenceKind,
@@ -332,7 +340,7 @@ impl View {
         self.page(Table::Unused, &[key::unused_kind(kind)], after.as_deref(), limit, rows::decode_unused_row)
     }
 
-    /// The first manifests, or blobs, of a repository that may be unused.
+    /// The first manifests or blobs (as `kind` says) that may be unused in one repository.
     pub fn unused_in(
         &self,
         kind: ReferenceKind,
@@ -365,7 +373,7 @@ impl View {
         Ok(unused::keeper(&*self.tables, repository, digest)?)
     }
 
-    /// When a manifest was last pulled, as far as that was noted, in milliseconds since 1970.
+    /// The time of the last recorded pull of a manifest, in milliseconds since 1970.
     pub fn pulled(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, LedgerError> {
         let value = self.tables.get(Table::Pulled, &key::of_content(repository, digest))?;
         Ok(value.map(|value| rows::decode_integer(&value)).transpose()?)
@@ -384,7 +392,7 @@ impl View {
         })
     }
 
-    /// The rows of accounts whose keys begin with `prefix`, after the key `after`.
+    /// One page of the table of accounts: the rows whose keys begin with `prefix`.
     pub fn accounts(
         &self,
         prefix: &str,
@@ -393,7 +401,7 @@ impl View {
     ) -> Result<Vec<(String, String)>, LedgerError> {
         let after = match after {
             Some(key) if !key.is_empty() => Some(key.as_bytes()),
-            // Skip the row with the empty key, which holds the revision.
+            // Skip the row with the empty key, which holds the number of the last command that changed the table.
             _ if prefix.is_empty() => Some(rows::ACCOUNTS_REVISION),
             _ => None,
         };
@@ -402,10 +410,11 @@ impl View {
         })
     }
 
-    /// The objects of a class whose names begin with `prefix`, sorted by name and version.
+    /// Lists the objects of the S3 API that are in `class` and whose names begin with `prefix`, sorted by name and
+    /// version.
     ///
-    /// The list starts at `from`, which is a name or any bytes between two names. The class is the first part of an
-    /// object's tag.
+    /// An object is stored as a tagged manifest, and its class is the first part of the tag. The list starts at `from`,
+    /// which need not be an existing name.
     pub fn objects(
         &self,
         repository: &RepositoryName,
@@ -428,7 +437,7 @@ impl View {
         Ok(rows.iter().map(entry).collect::<Result<_, _>>()?)
     }
 
-    /// Whether [`View::objects`] has the object of a tag that points to `digest`.
+    /// Whether [`View::objects`] lists the object that has this tag and the manifest `digest`.
     pub fn lists_object(
         &self,
         repository: &RepositoryName,
@@ -451,7 +460,8 @@ impl View {
         Ok(rows::meta_integer(&*self.tables, meta::EVENTS_FROM)?.unwrap_or(1))
     }
 
-    /// As [`View::events`], but it can include renewals: tags that were set to the manifest that they had.
+    /// As [`View::events`], but it can include renewals: events for tags that were set to the manifest that they
+    /// already pointed to.
     fn stored_events(
         &self,
         after: u64,
@@ -474,7 +484,7 @@ impl View {
         Ok(events)
     }
 
-    /// The pushes and deletions by the next `limit` commands after `after` that have events.
+    /// The pushes and deletions of up to `limit` commands after number `after`. Commands without events are skipped.
     ///
     /// # Errors
     /// As [`View::events`].
@@ -499,8 +509,8 @@ impl View {
         Ok(CommandChanges { index, time_ms, changes })
     }
 
-    /// Whether one of these blobs or manifests was removed from a repository at or after `since_ms`, as far as the events
-    /// of the latest ten thousand commands tell.
+    /// Whether one of these blobs or manifests was removed from a repository at or after `since_ms`. Only the events of
+    /// the latest ten thousand commands are searched.
     ///
     /// # Errors
     /// If the events cannot be read.
@@ -528,7 +538,8 @@ impl View {
                 self.tables.range(Table::Events, &from_key, Some(&until_key), PAGE as usize)?.iter().rev()
             {
                 let EventsRow { events, time_ms, .. } = rows::event::decode(&row.value)?;
-                // Imports have the times of their first pushes, so an earlier time does not end the search.
+                // An earlier time does not end the search, because an import gives its commands the times of the
+                // original pushes.
                 if time_ms >= Some(since_ms) && events.iter().any(is_removal) {
                     return Ok(true);
                 }
@@ -580,8 +591,9 @@ impl View {
         Ok((after == self.index).then_some(names))
     }
 
-    /// The commands that have events, newest first; only those before command `before`, if it is given. Looks at up to
-    /// `limit` command numbers, many of which may have no events.
+    /// The commands that have events, newest first. If `before` is given, the list starts below that number.
+    ///
+    /// Looks at up to `limit` command numbers, many of which may have no events.
     pub fn past_commands(&self, before: Option<u64>, limit: usize) -> Result<PastCommands, LedgerError> {
         let first = self.first_command_with_events()?;
         let limit = limit.clamp(1, RANGE_ROWS_MAX);
@@ -603,8 +615,8 @@ impl View {
         Ok(change::member(&*self.tables)?)
     }
 
-    /// The newest known change of a tag or manifest; `None` for an unknown name, and outside a swarm. A tag from before
-    /// the node joined has a stamp with the time 0.
+    /// The newest known change of a tag or manifest; `None` for an unknown name, and outside a swarm. A tag that was
+    /// set before the node joined the swarm has a stamp with the time 0.
     pub fn change(
         &self,
         repository: &RepositoryName,
@@ -618,10 +630,10 @@ impl View {
         Ok(row.map(|row| name_change(repository, name.clone(), row)))
     }
 
-    /// One page of the newest known changes of a repository's tags and manifests, and the next `after` if there are
-    /// more.
+    /// One page of the newest known changes of a repository's tags and manifests. Also returns the `after` for the next
+    /// page, if there may be one.
     ///
-    /// Deletions are included. Manifests appear only if they were deleted.
+    /// Both existing and deleted tags appear. Manifests appear only if they were deleted.
     pub fn changes(
         &self,
         repository: &RepositoryName,
@@ -660,8 +672,10 @@ impl View {
         Ok((changes, next_after))
     }
 
-    /// Whether this node knows of a push to a repository on any member. Also true if the first page has only deletions
-    /// and is full.
+    /// Whether this node knows of a push to a repository on any member.
+    ///
+    /// Only the first page of changes is read. If that page is full and has only deletions, the answer is also true,
+    /// because a push may follow.
     pub fn knows_push_to(&self, repository: &RepositoryName) -> Result<bool, LedgerError> {
         // Read only one small page, because a pull may be waiting for the answer.
         const PAGE: usize = 200;
@@ -675,15 +689,16 @@ impl View {
         Ok(page.len() == PAGE)
     }
 
-    /// Whether the newest change of a name is one that this node has [brought](crate::NewStamp::Brought) into its
-    /// swarm: it had the name before it joined.
+    /// Whether the newest change of a name was [brought](crate::NewStamp::Brought) into the swarm by this node, which
+    /// means that the node had the name before it joined.
     pub fn is_brought(&self, repository: &RepositoryName, name: &Reference) -> Result<bool, LedgerError> {
         let value = self.tables.get(Table::Changes, &key::of_name(repository, name))?;
         let row = value.map(|value| ChangeRow::decode(&value)).transpose().map_err(TableError::from)?;
+        // In the stamps of such changes, the placeholder `ALONE` stands for this node's id.
         Ok(row.is_some_and(|row| row.stamp.node == change::ALONE))
     }
 
-    /// The first repository after `after` that has a change, even if that is all that is left of it.
+    /// The first repository after `after` that has a recorded change of a name, even if the repository is now empty.
     pub fn next_changed_repository(
         &self,
         after: Option<&RepositoryName>,

@@ -1,4 +1,4 @@
-//! Errors of the journal.
+//! Errors of the journal, the write-ahead log of a node's metadata database.
 
 use std::io;
 
@@ -19,12 +19,12 @@ pub enum JournalError {
     Damaged(String),
 }
 
-/// Adds the operation that failed to an error.
+/// Returns a function that converts an I/O error to `Failed`. The message names the operation `doing`.
 pub(super) fn io_error(doing: &'static str) -> impl Fn(io::Error) -> JournalError {
     move |error| JournalError::Failed(format!("cannot {doing} the journal: {error}"))
 }
 
-/// Like [`io_error`], for operations before the first write: a full disk leaves the journal usable.
+/// Like [`io_error`], for operations before the first write: a full disk gives `Full`, and the journal stays usable.
 pub(super) fn full_or(doing: &'static str) -> impl Fn(io::Error) -> JournalError {
     move |error| if is_full(&error) { JournalError::Full } else { io_error(doing)(error) }
 }

@@ -1,17 +1,18 @@
-//! A frame: the records of one append to the journal, with a checksum.
+//! A frame: the records of one append to the journal, with a checksum. The journal is the write-ahead log of a node's
+//! metadata database. Each record is one numbered command.
 //!
 //! ```text
 //! magic "DKF1" | payload bytes u32 | first number u64 | records u32 | CRC-32 u32 | payload
 //! payload: records times (record bytes u32 | record)
 //! ```
-//! Integers are little-endian. The CRC-32 (IEEE) is over the three fields before it and the payload. A frame is
-//! synced before the next one is written, so after a crash only the last one may be damaged, and none of its
-//! commands was acknowledged then.
+//! Integers are little-endian. The CRC-32 (IEEE) is over the three fields before it and the payload. A frame is synced
+//! before the next one is written, so a crash can damage only the last frame. In that case, none of that frame's
+//! commands has been acknowledged.
 
 use crate::record::ENTRY_BYTES_MAX;
 
-/// Begins every frame. A manifest cannot contain a valid frame, because the highest byte of a payload's length is not
-/// allowed in JSON.
+/// Begins every frame. A manifest inside a record cannot be mistaken for a frame: the highest byte of a valid payload
+/// length is a control character, which JSON does not allow.
 pub(super) const MAGIC: [u8; 4] = *b"DKF1";
 
 /// Bytes before the payload.
@@ -23,10 +24,11 @@ const FIRST_AT: usize = 8;
 const COUNT_AT: usize = 16;
 const CHECKSUM_AT: usize = 20;
 
-/// A batch is closed once its records have this many bytes, so that an append is one short sequential write.
+/// A batch (the records of one frame) takes no more records once it has this many bytes, so that an append is one short
+/// sequential write.
 pub const BATCH_BYTES: usize = 8 << 20;
 
-/// The maximum number of records in a frame: as many as can wait for the writer.
+/// The maximum number of records in a frame. All commands that can wait in the writer's queue fit into one frame.
 pub const FRAME_RECORDS_MAX: usize = 4_096;
 
 /// The maximum payload in bytes: a nearly full batch, one record of the maximum size, and the lengths of all records.

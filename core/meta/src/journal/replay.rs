@@ -1,4 +1,7 @@
-//! Reads the journal when it is opened, and tells an unfinished last append from damage.
+//! Reads the journal when it is opened, and distinguishes an interrupted last append from damage.
+//!
+//! The journal is the write-ahead log of a node's metadata database. It consists of segment files, each named by the
+//! number of its first record. Each append adds one frame, a batch of records with a checksum, to the newest segment.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +27,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Opens a segment with a valid header; the newest one also for writing.
+    /// Checks the header of a segment and opens the file. Only the newest segment is opened for writing.
     fn open_segment(&self, path: &Path, is_newest: bool) -> Result<Arc<dyn DiskFile>, JournalError> {
         let (_, header) = self.read_header(path)?;
         if let Err(error) = segment::decode_header(&header) {
@@ -84,6 +87,7 @@ impl Journal {
         let path = self.path(first);
         let file = self.open_segment(&path, is_newest)?;
         let mut reader = SegmentReader::new(file.clone())?;
+        // The offset of the last valid frame. It stays 0 in a segment without frames, so that the header is rewritten.
         let mut last_append = 0;
         loop {
             let offset = reader.offset();
@@ -114,10 +118,10 @@ impl Journal {
         Ok(())
     }
 
-    /// Makes the newest segment, its name and its last append (from `start` to `end`) durable.
+    /// Makes the newest segment and its directory entry durable. The last append is the range from `start` to `end`.
     ///
-    /// If the process was killed or its sync failed, the last append can be read but may not be on the disk. It is
-    /// written again, because after a failed sync the kernel considers its pages clean. Everything before it was
+    /// If the process was killed or its sync failed, the last append can be read but may not be on the disk. The append
+    /// is written again, because after a failed sync the kernel considers its pages clean. All earlier appends were
     /// synced.
     fn rewrite_last_append(&mut self, file: &dyn DiskFile, start: u64, end: u64) -> Result<(), JournalError> {
         let mut bytes = vec![0; usize::try_from(end - start).unwrap_or(usize::MAX)];
@@ -150,6 +154,7 @@ impl Journal {
         ))
     }
 
+    /// The error for a journal that ends before the record `after`, which the database's tables already contain.
     fn behind_tables_error(&self, after: u64) -> JournalError {
         JournalError::Damaged(format!(
             "the journal in {} ends with command {}, but the tables hold everything up to {after}: put its missing \

@@ -1,9 +1,11 @@
-//! A segment: one file of the journal, with a header and frames.
+//! A segment: one file of the journal, with a header and frames. The journal is the write-ahead log of a node's
+//! metadata database. A frame is a batch of numbered records with a checksum. The header is:
 //!
 //! ```text
 //! magic "DOCKJRNL" | version u32 = 1 | first number u64 | CRC-32 u32 of all before it
 //! ```
-//! The file name is the first number in 20 digits, so that names sort like numbers.
+//! The first number is the number of the segment's first record. The file name is that number in 20 digits, so that
+//! names sort like numbers.
 
 use std::sync::Arc;
 
@@ -76,6 +78,7 @@ pub(super) struct SegmentReader {
     offset: u64,
     /// A part of the file that begins at `offset - consumed`.
     buffer: Vec<u8>,
+    /// The number of bytes at the start of `buffer` that have already been decoded.
     consumed: usize,
 }
 
@@ -125,10 +128,10 @@ impl SegmentReader {
         }
     }
 
-    /// Whether there is a valid frame anywhere after the position of [`Next::Bad`].
+    /// Whether a later append follows the invalid frame that [`Next::Bad`] has reported.
     pub(super) fn holds_a_later_frame(&mut self) -> Result<bool, JournalError> {
         let remaining = usize::try_from(self.size - self.offset).unwrap_or(usize::MAX);
-        // Only the last append can be incomplete, and no append is longer than this.
+        // If more bytes remain than one frame can have, the invalid frame cannot be the last append.
         if remaining > FRAME_HEADER_BYTES + FRAME_BYTES_MAX {
             return Ok(true);
         }

@@ -1,8 +1,12 @@
-//! The ledger of one node: a journal and tables.
+//! The ledger (metadata database) of a single node. It consists of a journal, which is a write-ahead log of commands,
+//! and of tables, which hold the current state.
 //!
-//! One task writes all waiting commands as a batch: one append to the journal, one sync, one transaction of the tables,
-//! then the results. Meanwhile the next batch collects, so that all commands of a batch share the cost of a sync. Two
-//! more tasks write checkpoints of the tables ([`Settings::checkpoint_every`]) and snapshots.
+//! One task writes all waiting commands as a batch. It appends the batch to the journal, syncs once, applies the batch
+//! to the tables in one transaction, and then answers the callers. Meanwhile new commands queue up for the next batch.
+//! All commands of a batch thus share the cost of one sync.
+//!
+//! A second task writes checkpoints, which make the tables durable ([`Settings::checkpoint_every`]). A third task
+//! writes snapshots: full copies of the state, from which the tables can be rebuilt.
 
 mod batch;
 mod maintenance;
@@ -43,17 +47,17 @@ pub struct LocalLedger {
 /// Counters since the ledger was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Commands in the journal.
+    /// Commands that were written to the journal.
     pub commands: u64,
     /// Commands that were refused and changed nothing.
     pub rejected: u64,
-    /// Batches in which they were written.
+    /// Batches that were written to the journal.
     pub batches: u64,
     /// Syncs of the journal's files and directory.
     pub syncs: u64,
     /// Checkpoints of the tables, two syncs each.
     pub checkpoints: u64,
-    /// Snapshots.
+    /// Snapshots that were written.
     pub snapshots: u64,
     /// Commands that were applied again when the ledger was opened.
     pub replayed: u64,
@@ -62,8 +66,8 @@ pub struct Statistics {
 }
 
 impl LocalLedger {
-    /// Opens or creates the ledger in `directory` and applies what the journal has beyond the tables. The caller makes
-    /// sure that no other process has it open.
+    /// Opens or creates the ledger in `directory` and applies the commands of the journal that the tables lack. The
+    /// caller makes sure that no other process has the ledger open.
     ///
     /// # Errors
     /// [`OpenError::Damaged`] if acknowledged commands are missing or unreadable.
@@ -87,6 +91,7 @@ impl LocalLedger {
         let took = runtime.clock.monotonic().saturating_sub(started_at);
         shared.counters.open_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).into();
         let shared = Arc::new(shared);
+        // Wake the checkpoint task, so that it makes the replayed changes durable.
         if replayed > 0 {
             shared.changed.notify_one();
         }
@@ -98,8 +103,8 @@ impl LocalLedger {
         Ok(Arc::new(Self { shared, queue, ended }))
     }
 
-    /// Stops the ledger as [`Ledger::stop`] does, but leaves the tables open, for a [`Replica`](crate::Replica) that
-    /// continues with them. Views stay readable.
+    /// Stops the ledger as [`Ledger::stop`] does, but returns the tables still open, so that a
+    /// [`Replica`](crate::Replica) in a cluster can continue with them. Views stay readable.
     ///
     /// # Errors
     /// As [`Ledger::stop`].
@@ -139,11 +144,13 @@ impl Ledger for LocalLedger {
         self.shared.check()?;
         self.shared.runtime.disk_watch.check()?;
         if let Err(rejection) = check_limits(&command) {
+            // The number is 0, because an oversized command is never written to the journal.
             return Ok(Applied { index: 0, outcome: Err(rejection) });
         }
         let time_ms = time_ms.unwrap_or_else(|| self.shared.runtime.clock.unix_ms());
         let record = record::encode(time_ms, &command);
-        // Records are far below 4 GiB. The semaphore is closed only when the ledger is dropped.
+        // Take one permit for each byte, which limits the memory of the queue. A record is far below 4 GiB. The
+        // semaphore is closed only when the ledger is dropped.
         let bytes = u32::try_from(record.len()).unwrap_or(u32::MAX);
         let permit = self.shared.waiting_bytes.clone().acquire_many_owned(bytes).await;
         let permit = permit.map_err(|_| LedgerError::Stopped)?;
@@ -182,6 +189,7 @@ impl Ledger for LocalLedger {
         {
             return stopped;
         }
+        // The writer task has already ended. That is a success if an earlier call has stopped it.
         match self.shared.end_reason() {
             LedgerError::Stopped => Ok(()),
             error => Err(error),

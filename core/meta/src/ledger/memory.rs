@@ -1,4 +1,5 @@
-//! A ledger in memory, for tests. It can be told to refuse commands, like one whose disk is full.
+//! An in-memory ledger (a node's metadata database), for tests. It can be told to refuse commands, as if its disk were
+//! full.
 
 use std::sync::Arc;
 
@@ -27,19 +28,20 @@ pub struct MemoryLedger {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The number of the last command.
     newest: u64,
     refusing: Option<LedgerError>,
     stopped: bool,
 }
 
 impl MemoryLedger {
-    /// An empty ledger whose time is the number of the command.
+    /// An empty ledger without a clock. Each command gets its own number as its time.
     #[must_use]
     pub fn new() -> Arc<Self> {
         Self::make(None)
     }
 
-    /// An empty ledger with the time of this clock.
+    /// An empty ledger that takes the time of each command from `clock`.
     #[must_use]
     pub fn with_clock(clock: Arc<dyn Clock>) -> Arc<Self> {
         Self::make(Some(clock))
@@ -50,7 +52,7 @@ impl MemoryLedger {
         Arc::new(Self { tables, clock, state: Mutex::default(), applied: watch::Sender::new(0) })
     }
 
-    /// Answers every following submit with this error and changes nothing, until it is called again. Reads still work.
+    /// Makes every later `submit` fail with this error and change nothing. `None` ends the refusal. Reads still work.
     pub fn refuse(&self, error: Option<LedgerError>) {
         self.state.lock().refusing = error;
     }
@@ -68,6 +70,7 @@ impl Ledger for MemoryLedger {
         self.check()?;
         let mut state = self.state.lock();
         if let Err(rejection) = check_limits(&command) {
+            // An oversized command gets no number, which is reported as 0.
             return Ok(Applied { index: 0, outcome: Err(rejection) });
         }
         let index = state.newest + 1;

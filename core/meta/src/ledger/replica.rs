@@ -1,7 +1,10 @@
-//! The tables of a node whose cluster agrees on the commands.
+//! One node's copy of the ledger (the metadata database) in a cluster, whose nodes agree on the commands with Raft.
 //!
-//! There is no journal here. The caller keeps the agreed commands until [`Replica::checkpoint`] made them durable, and
-//! after a crash applies again the commands after [`Replica::progress`].
+//! A replica has only the tables with the current state, and no write-ahead log. The caller keeps the agreed commands
+//! until [`Replica::checkpoint`] has made them durable. After a crash, the caller applies the commands after
+//! [`Replica::progress`] again.
+//!
+//! All nodes have the same tables, except for the list of orphans: this node's blob files that no repository links.
 
 #[cfg(test)]
 mod tests;
@@ -41,9 +44,10 @@ pub struct Replica {
     tables: RedbTables,
     view: RwLock<View>,
     applied: watch::Sender<u64>,
-    /// Held while the tables change.
+    /// The changes since the last checkpoint. The lock is held while the tables change.
     changing: Mutex<Unsaved>,
-    /// Why the last checkpoint failed, unless the disk was only full. The tables then take no more changes.
+    /// Why the last checkpoint failed; `None` if it succeeded or the disk was merely full. After such a failure the
+    /// tables take no more changes.
     failure: Mutex<Option<String>>,
 }
 
@@ -54,7 +58,7 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// The name of the job of [`Replica::install`], and of the transfer before it.
+    /// The job name under which a snapshot is transferred to this node and then loaded by [`Replica::install`].
     pub const INSTALL_JOB: &str = "receiving the state of the cluster";
 
     /// Opens the tables in the directory of a ledger. The caller makes sure that nobody else has them open.
@@ -79,7 +83,7 @@ impl Replica {
         Ok(Self::new(runtime, directory, settings, tables)?)
     }
 
-    /// Continues with the tables of a ledger that was stopped:
+    /// Creates a replica from the open tables of a stopped ledger. They come from
     /// [`LocalLedger::hand_over`](crate::LocalLedger::hand_over).
     pub fn take_over(
         runtime: Runtime,
@@ -121,6 +125,8 @@ impl Replica {
     /// Applies agreed commands, whose numbers may have gaps, and records that everything up to the number `last` is
     /// applied. Every later [`Replica::view`] shows the changes.
     ///
+    /// `progress` is the caller's position in the Raft log, which is stored as opaque bytes.
+    ///
     /// # Errors
     /// After [`LedgerError::Full`], nothing was applied, and the call can be repeated. After any other error the tables
     /// must be opened again.
@@ -151,7 +157,8 @@ impl Replica {
         Ok(applied)
     }
 
-    /// Forgets everything but the files of this node, to begin with the log of another cluster. Durable.
+    /// Deletes everything but the list of orphans, so that the node can start with the log of another cluster. The
+    /// result is durable.
     ///
     /// # Errors
     /// As [`Replica::apply`].
@@ -171,7 +178,7 @@ impl Replica {
         Ok(self.publish_view()?)
     }
 
-    /// Makes everything durable that was applied.
+    /// Makes all applied changes durable.
     ///
     /// # Errors
     /// As [`Replica::apply`].
@@ -203,15 +210,17 @@ impl Replica {
         Ok(())
     }
 
-    /// Writes what all nodes of the cluster have in common as a snapshot into `directory`. Returns its number.
+    /// Writes a snapshot (a full copy of the state, here without the orphans) into `directory`. Returns the snapshot's
+    /// number, which is that of its last command.
     pub fn write_snapshot(&self, view: &View, directory: &Path) -> Result<u64, SnapshotError> {
         let now_ms = self.runtime.clock.unix_ms();
         snapshot::write_common(&self.runtime.disk, directory, now_ms, view)?;
         Ok(view.index())
     }
 
-    /// Replaces everything by the snapshot with this number, which another node of the cluster wrote. Files of this node
-    /// that nothing links any more are listed for removal. Durable.
+    /// Replaces all tables with the snapshot number `index`, which another node of the cluster wrote.
+    ///
+    /// This node's blob files become orphans if no repository links them any more. The result is durable.
     ///
     /// # Errors
     /// [`SnapshotError::Damaged`] if the snapshot cannot be used; nothing was changed then.
@@ -315,7 +324,8 @@ impl Replica {
         if unsaved.has_failed {
             // The ballast is disk space that was set aside for this situation.
             self.runtime.budget.release_ballast();
-            // Reopen only tables that have failed: working tables would write into the file when they are dropped.
+            // An empty transaction shows whether the tables have failed. Reopen them only then, because working tables
+            // would write into the file when they are dropped.
             if self.tables.write(&mut |_| Ok(())).is_err() {
                 let disk = &*self.runtime.disk;
                 let tables_path = self.directory.join(TABLES);

@@ -1,4 +1,5 @@
-//! Version 1 of a record. Frozen: add a new version instead of changing the meaning of its bytes.
+//! Version 1 of the record format. This layout never changes: add a new version instead. A record is one command in the
+//! journal, the write-ahead log of a node's metadata database.
 //!
 //! The version (one byte) is followed by the kind (one byte), the time and the fields of the command, in the order of
 //! the code below. Integers are little-endian base 128. Strings are preceded by their length, and optional fields by a
@@ -13,6 +14,7 @@ use crate::field::{FieldReader, FieldWriter, RecordError};
 /// The first byte of these records.
 pub const VERSION: u8 = 1;
 
+// The kinds of commands.
 const PUT_MANIFEST: u8 = 1;
 const DELETE_TAG: u8 = 2;
 const DELETE_MANIFEST: u8 = 3;
@@ -24,17 +26,18 @@ const FORGET_BLOB: u8 = 8;
 const SET_TAG: u8 = 9;
 const DELETE_TAG_IF: u8 = 10;
 
+// The kinds of conditions on a tag. `ANYTHING` means that there is no condition.
 const ANYTHING: u8 = 0;
 const ABSENT: u8 = 1;
 const MATCH_ONE: u8 = 2;
 const EXISTS: u8 = 3;
 const MATCH_ONE_OF: u8 = 4;
 
-/// The bits of the last byte of a put.
+// The bits of the last byte of an encoded `PutManifest`.
 const IMMUTABLE_TAGS: u8 = 1;
 const REQUIRE_REFERENCES: u8 = 2;
 
-/// The bits of the byte that describes a reference.
+// The bits of the byte that describes a reference from a manifest to a blob or another manifest.
 const REFERENCE_TO_MANIFEST: u8 = 1;
 const REFERENCE_FOREIGN: u8 = 2;
 
@@ -78,7 +81,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
             writer.text(repository.as_str());
             writer.digest(digest);
         }
-        // These have records of later versions.
+        // Later versions encode these commands, so they never get here.
         Command::SetMember { .. }
         | Command::MergeChanges { .. }
         | Command::Restamp { .. }
@@ -94,6 +97,7 @@ pub(super) fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
     writer.finish()
 }
 
+/// The kind byte of a command; 0, which is not a valid kind, for the commands of later versions.
 const fn kind(command: &Command) -> u8 {
     match command {
         Command::PutManifest(_) => PUT_MANIFEST,
@@ -238,7 +242,7 @@ fn read_condition(reader: &mut FieldReader<'_>) -> Result<Option<TagCondition>, 
     }))
 }
 
-/// Encodes the facts of a manifest.
+/// Encodes the facts of a manifest: the fields that were parsed from it.
 pub(crate) fn write_facts(writer: &mut FieldWriter, facts: &ManifestFacts) {
     writer.count(facts.references.len());
     for reference in &facts.references {
@@ -280,17 +284,18 @@ fn read_reference(reader: &mut FieldReader<'_>) -> Result<ReferenceFact, RecordE
     })
 }
 
-/// An upper bound for the size of the record of a put.
+/// An upper bound for the size of the record of a `PutManifest`.
 pub(super) fn size_bound(put: &PutManifest) -> usize {
     /// The algorithm, the 64 bytes of the longest digest, the kind and the size.
     const REFERENCE_BYTES_MAX: usize = 76;
-    /// A tag or a digest, and the length of a string.
+    /// The longest tag (128 bytes) and its length prefix. A digest is shorter.
     const SHORT_BYTES_MAX: usize = 138;
     let matched = match &put.only_if {
         Some(TagCondition::MatchOneOf(digests)) => digests.len(),
         _ => 0,
     };
     let facts = &put.facts;
+    // The 20 bytes are for two length prefixes, each of at most 10 bytes.
     let annotations: usize = facts.annotations.iter().map(|(key, value)| key.len() + value.len() + 20).sum();
     OVERHEAD_BYTES
         + put.media_type.len()

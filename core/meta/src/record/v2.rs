@@ -1,5 +1,9 @@
-//! Version 2 of a record: the commands of a node in a swarm, which earlier releases do not know. Frozen like version 1,
-//! whose fields it uses.
+//! Version 2 of the record format: the commands of a node in a swarm.
+//!
+//! A record is one command in the journal, the write-ahead log of a node's metadata database. A swarm is a group of
+//! nodes that serve each other's images and exchange their changes of tags and manifests.
+//!
+//! This layout never changes. It encodes integers, strings and digests in the same way as version 1.
 
 use dockless_oci::Reference;
 
@@ -12,15 +16,17 @@ use crate::rows::change::{ChangeRow, read_member, write_member};
 /// The first byte of such a record.
 pub const VERSION: u8 = 2;
 
+// The kinds of commands.
 const SET_MEMBER: u8 = 1;
 const MERGE_CHANGES: u8 = 2;
 const COPY_MANIFEST: u8 = 3;
 const FORGET_DELETIONS: u8 = 4;
 
+// The kinds of names: a change applies either to a tag or to the digest of a manifest.
 const TAG: u8 = 0;
 const DIGEST: u8 = 1;
 
-/// Writes a command that was accepted at `time_ms`; `None` for a command of version 1.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of another version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let mut writer = FieldWriter::default();
     let mut begin = |kind| {

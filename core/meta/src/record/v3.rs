@@ -1,5 +1,7 @@
-//! Version 3 of a record: the commands of garbage collection, which earlier releases do not know. Frozen like version
-//! 1, whose fields it uses.
+//! Version 3 of the record format: the commands of garbage collection.
+//!
+//! A record is one command in the journal, the write-ahead log of a node's metadata database. This layout never
+//! changes. It encodes integers, strings and digests in the same way as version 1.
 
 use dockless_oci::manifest::ReferenceKind;
 
@@ -9,14 +11,16 @@ use crate::field::{FieldReader, FieldWriter, RecordError};
 /// The first byte of such a record.
 pub const VERSION: u8 = 3;
 
+// The kinds of commands.
 const REMOVE_UNUSED: u8 = 1;
 const NOTE_PULLS: u8 = 2;
 const DROP_COPY: u8 = 3;
 
+// The kinds of content that `REMOVE_UNUSED` removes.
 const BLOB: u8 = 0;
 const MANIFEST: u8 = 1;
 
-/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of another version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let mut writer = FieldWriter::default();
     let mut begin = |kind| {

@@ -1,5 +1,7 @@
-//! Version 4 of a record: changes of accounts, which earlier releases do not know. Frozen like version 1, whose fields
-//! it uses.
+//! Version 4 of the record format: the command that changes rows in the table of accounts.
+//!
+//! A record is one command in the journal, the write-ahead log of a node's metadata database. This layout never
+//! changes. It encodes integers, strings and digests in the same way as version 1.
 
 use crate::account::AccountChange;
 use crate::command::Command;
@@ -10,7 +12,7 @@ pub const VERSION: u8 = 4;
 
 const CHANGE_ACCOUNTS: u8 = 1;
 
-/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of another version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let Command::ChangeAccounts { changes } = command else { return None };
     let mut writer = FieldWriter::default();

@@ -1,4 +1,7 @@
-//! Version 5 of a record: dropping this node's copy of one blob. Frozen like version 1, whose fields it uses.
+//! Version 5 of the record format: the command that drops this node's copy of a blob that other nodes have.
+//!
+//! A record is one command in the journal, the write-ahead log of a node's metadata database. This layout never
+//! changes. It encodes integers, strings and digests in the same way as version 1.
 
 use crate::command::Command;
 use crate::field::{FieldReader, FieldWriter, RecordError};
@@ -8,7 +11,7 @@ pub const VERSION: u8 = 5;
 
 const DROP_BLOB_COPY: u8 = 1;
 
-/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of another version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let Command::DropBlobCopy { repository, digest } = command else { return None };
     let mut writer = FieldWriter::default();

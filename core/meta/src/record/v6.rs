@@ -1,4 +1,11 @@
-//! Version 6 of a record: the blobs of a shared bucket. Frozen like version 1, whose fields it uses.
+//! Version 6 of the record format: the commands that track blobs in a storage bucket that a cluster shares.
+//!
+//! A record is one command in the journal, the write-ahead log of a node's metadata database. This layout never
+//! changes. It encodes integers, strings and digests in the same way as version 1.
+//!
+//! Each blob is one object in the bucket, and the generation is the random part of that object's name. A push claims a
+//! blob, confirms the upload, and links the blob to a repository. An unused object is retired, and a damaged object is
+//! discarded.
 
 use crate::command::Command;
 use crate::field::{FieldReader, FieldWriter, RecordError};
@@ -13,7 +20,7 @@ const LINK: u8 = 3;
 const RETIRE: u8 = 4;
 const DISCARD: u8 = 5;
 
-/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of another version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let Command::ChangeShared(change) = command else { return None };
     let mut writer = FieldWriter::default();

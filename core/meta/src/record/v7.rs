@@ -1,4 +1,8 @@
-//! Version 7 of a record: replacing the stamps of changes. Frozen like version 1, whose fields it uses.
+//! Version 7 of the record format: the command that replaces stamps. A stamp is the time and node id of a change of a
+//! tag or manifest. When nodes exchange their changes, the newest stamp wins.
+//!
+//! A record is one command in the journal, the write-ahead log of a node's metadata database. This layout never
+//! changes. It encodes integers, strings and digests in the same way as version 1.
 
 use super::v2::{read_name, write_name};
 use crate::change::{NewStamp, Restamp};
@@ -10,11 +14,12 @@ pub const VERSION: u8 = 7;
 
 const RESTAMP: u8 = 1;
 
+// The variants of `NewStamp`. Each is followed by a time, which is always 0 for `FORGOTTEN`.
 const FORGOTTEN: u8 = 0;
 const BROUGHT: u8 = 1;
 const CORRECTED: u8 = 2;
 
-/// Writes a command that was accepted at `time_ms`; `None` for a command of an earlier version.
+/// Writes a command that was accepted at `time_ms`; `None` for a command of another version.
 pub(super) fn encode(time_ms: u64, command: &Command) -> Option<Vec<u8>> {
     let Command::Restamp { names } = command else { return None };
     let mut writer = FieldWriter::default();

@@ -1,19 +1,25 @@
 //! Rows of [`Table::Changes`](crate::tables::Table::Changes), and the encoding of this node's identity in a swarm.
+//!
+//! A swarm is a group of nodes that serve each other's images and exchange their changes of tags and manifests. Each
+//! change has a stamp (a time and a node id), and the newest stamp wins.
 
 use dockless_oci::digest::Digest;
 
 use crate::change::{Member, NodeId, SIGNATURE_BYTES, Stamp};
 use crate::field::{FieldReader, FieldWriter, RecordError};
 
-/// The newest known change of a name.
+/// The newest known change of a tag or manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ChangeRow {
+    /// The manifest that the tag points to, or the manifest itself; `None` after a deletion.
     pub(crate) target: Option<Digest>,
     pub(crate) stamp: Stamp,
+    /// Whether the node that made the change has user accounts.
     pub(crate) accounts: bool,
+    /// That node's signature; `None` for a change made on this node.
     pub(crate) signature: Option<[u8; SIGNATURE_BYTES]>,
-    /// When the change was merged, by this node's clock. `None` for changes by clients of this node, and in rows of
-    /// earlier releases. The journal does not store this field.
+    /// When the change arrived from another node, by this node's clock. `None` for changes by clients of this node, and
+    /// in rows of earlier releases.
     pub(crate) arrived_ms: Option<u64>,
 }
 
@@ -37,6 +43,7 @@ impl ChangeRow {
         Ok(row)
     }
 
+    /// Writes all fields except `arrived_ms`. The write-ahead log stores changes in this form.
     pub(crate) fn write(&self, writer: &mut FieldWriter) {
         writer.optional(self.target.as_ref(), FieldWriter::digest);
         writer.integer(self.stamp.time_ms);

@@ -1,10 +1,15 @@
-//! The encoding of events in their table, from which readers get the events after a given command.
+//! The encoding of rows in the table of events. Each row has the events of one command, which say what the command
+//! changed in the node's metadata database.
+//!
+//! In a swarm (a group of nodes that exchange their changes), a row also has the origins of the events. An origin says
+//! whether this node or another node made the change. Its stamp has the time and the id of that node.
 
 use crate::change::{NodeId, Stamp};
 use crate::event::{Event, Origin};
 use crate::field::RecordError;
 use crate::field::{FieldReader, FieldWriter};
 
+// The kinds of events.
 const MANIFEST_PUT: u8 = 1;
 const TAG_SET: u8 = 2;
 const TAG_DELETED: u8 = 3;
@@ -13,6 +18,7 @@ const BLOB_LINKED: u8 = 5;
 const BLOB_UNLINKED: u8 = 6;
 const BLOB_ORPHANED: u8 = 7;
 
+// The kinds of origins.
 const NO_ORIGIN: u8 = 0;
 const OWN: u8 = 1;
 const MERGED: u8 = 2;
@@ -21,14 +27,14 @@ const MERGED: u8 = 2;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct EventsRow {
     pub(crate) events: Vec<Event>,
-    /// The time of the command's entry. Rows of older releases have none.
+    /// The time of the command, in milliseconds since 1970. Rows of older releases have none.
     pub(crate) time_ms: Option<u64>,
-    /// One for each event, or none at all.
+    /// One entry for each event. The list is empty if the row stores no origins.
     pub(crate) origins: Vec<Option<Origin>>,
 }
 
-/// Encodes the events of one command. Only members of a swarm store origins, so a member of a cluster can go back to an
-/// earlier release.
+/// Encodes the events of one command. Only members of a swarm store origins. The rows of a node in a Raft cluster thus
+/// stay readable after a downgrade to an earlier release.
 pub(crate) fn encode(events: &[Event], time_ms: Option<u64>, origins: &[Option<Origin>]) -> Vec<u8> {
     let mut writer = FieldWriter::default();
     writer.count(events.len());
@@ -48,6 +54,7 @@ pub(crate) fn encode(events: &[Event], time_ms: Option<u64>, origins: &[Option<O
 pub(crate) fn decode(bytes: &[u8]) -> Result<EventsRow, RecordError> {
     let mut reader = FieldReader::new(bytes);
     let events = reader.list(read)?;
+    // The time and the origins are optional: the row may end before either of them.
     let time_ms = if reader.is_empty() { None } else { Some(reader.integer()?) };
     let count = if reader.is_empty() { 0 } else { events.len() };
     let origins = (0..count).map(|_| read_origin(&mut reader)).collect::<Result<_, _>>()?;

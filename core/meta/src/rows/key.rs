@@ -1,4 +1,6 @@
-//! Encoding and decoding of keys.
+//! Encodes and decodes the keys of the tables in a node's metadata database.
+//!
+//! The comment of each `of_*` function begins with the parts of its key, in order. `0` stands for a zero byte.
 
 use dockless_oci::Reference;
 use dockless_oci::digest::Digest;
@@ -17,17 +19,19 @@ pub(crate) fn of_repository(repository: &RepositoryName) -> Vec<u8> {
     with_repository(repository, |_| {})
 }
 
-/// `repository 0 tag`, of [`Table::Tags`](crate::tables::Table::Tags).
+/// `repository 0 tag`: a key of [`Table::Tags`](crate::tables::Table::Tags).
 pub(crate) fn of_tag(repository: &RepositoryName, tag: &str) -> Vec<u8> {
     with_repository(repository, |key| key.raw(tag.as_bytes()))
 }
 
-/// `repository 0 digest`, of manifests, facts and links; also the prefix of all rows of a manifest or subject.
+/// `repository 0 digest`: the key of a manifest, of its parsed fields, or of a blob in a repository. It is also the
+/// prefix of the keys from `of_tagged` and `of_reference`.
 pub(crate) fn of_content(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     with_repository(repository, |key| key.digest(digest))
 }
 
-/// `repository 0 name`, of [`Table::Changes`](crate::tables::Table::Changes). A digest begins with a byte that no tag has.
+/// `repository 0 name`: a key of [`Table::Changes`](crate::tables::Table::Changes). The name is a tag or a digest. They
+/// cannot collide, because a digest begins with a byte that no tag has.
 pub(crate) fn of_name(repository: &RepositoryName, name: &Reference) -> Vec<u8> {
     match name {
         Reference::Tag(tag) => of_tag(repository, tag.as_str()),
@@ -35,7 +39,7 @@ pub(crate) fn of_name(repository: &RepositoryName, name: &Reference) -> Vec<u8> 
     }
 }
 
-/// `repository 0 digest tag`, of [`Table::Tagged`](crate::tables::Table::Tagged).
+/// `repository 0 digest tag`: a key of [`Table::Tagged`](crate::tables::Table::Tagged).
 pub(crate) fn of_tagged(repository: &RepositoryName, digest: &Digest, tag: &Tag) -> Vec<u8> {
     with_repository(repository, |key| {
         key.digest(digest);
@@ -43,7 +47,8 @@ pub(crate) fn of_tagged(repository: &RepositoryName, digest: &Digest, tag: &Tag)
     })
 }
 
-/// `repository 0 target source`, of references and referrers.
+/// `repository 0 target source`: a key in the tables of references and referrers. The manifest `source` references
+/// `target`, or has `target` as its subject.
 pub(crate) fn of_reference(repository: &RepositoryName, target: &Digest, source: &Digest) -> Vec<u8> {
     with_repository(repository, |key| {
         key.digest(target);
@@ -51,7 +56,7 @@ pub(crate) fn of_reference(repository: &RepositoryName, target: &Digest, source:
     })
 }
 
-/// `kind repository 0 digest`, of [`Table::Unused`](crate::tables::Table::Unused).
+/// `kind repository 0 digest`: a key of [`Table::Unused`](crate::tables::Table::Unused).
 pub(crate) fn of_unused(kind: ReferenceKind, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     let mut key = vec![unused_kind(kind)];
     key.extend(of_content(repository, digest));
@@ -66,12 +71,13 @@ pub(crate) const fn unused_kind(kind: ReferenceKind) -> u8 {
     }
 }
 
-/// `digest`, in the tables of contents, blobs and blobs to delete; also the prefix of its `of_holder` keys.
+/// `digest`: a key in the tables of manifest bytes, of blobs, and of blobs to delete. It is also the prefix of the keys
+/// from `of_holder`.
 pub(crate) fn of_digest(digest: &Digest) -> Vec<u8> {
     super::encode_digest(digest)
 }
 
-/// `digest repository`, in the tables that list the repositories that hold a blob or manifest.
+/// `digest repository`: a key in the tables that map a blob or manifest to the repositories that hold it.
 pub(crate) fn of_holder(digest: &Digest, repository: &RepositoryName) -> Vec<u8> {
     let mut key = FieldWriter::with_capacity(65 + repository.as_str().len());
     key.digest(digest);
@@ -79,7 +85,7 @@ pub(crate) fn of_holder(digest: &Digest, repository: &RepositoryName) -> Vec<u8>
     key.finish()
 }
 
-/// The number of a command, big-endian, in [`Table::Events`](crate::tables::Table::Events).
+/// `index`, the number of a command, in big-endian: a key of [`Table::Events`](crate::tables::Table::Events).
 pub(crate) const fn of_index(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
@@ -138,7 +144,7 @@ pub(crate) fn split_repository(key: &[u8]) -> Result<(RepositoryName, &[u8]), Ta
     Ok((repository(&key[..end])?, &key[end + 1..]))
 }
 
-/// Splits off a digest.
+/// Splits bytes into the leading digest and the rest.
 pub(crate) fn split_digest(bytes: &[u8]) -> Result<(Digest, &[u8]), TableError> {
     let mut reader = FieldReader::new(bytes);
     let digest = reader.digest()?;

@@ -1,7 +1,10 @@
-//! Rows of the index that lists the objects of the object storage.
+//! Rows of the index that lists the objects of the registry's S3 API.
 //!
-//! A key is `repository 0 class . name 0 version`; names have no zero byte, so the versions of one name are together,
-//! and the names are in byte order.
+//! An object is stored as a manifest with the tag `CLASS.HASH` or `CLASS.HASH.VERSION`. The class distinguishes objects
+//! from the other items of an S3 bucket, and `HASH` is the hash of the object's name.
+//!
+//! The key of a row is `repository 0 class . name 0 version`, where `0` is a zero byte. Names have no zero byte, so the
+//! versions of one name are adjacent, and the names are in byte order.
 
 use dockless_oci::digest::Digest;
 use dockless_oci::name::{RepositoryName, Tag};
@@ -14,7 +17,7 @@ use crate::tables::TableError;
 /// The annotation with the name of an object. Manifests with it are listed by that name.
 pub const KEY: &str = "dev.dockless.object.key";
 
-/// The annotation with a text that lists show beside the name.
+/// The annotation with a summary, which object listings show beside the name.
 pub const SUMMARY: &str = "dev.dockless.object.summary";
 
 /// Separates the parts of a tag.
@@ -77,7 +80,7 @@ pub(crate) fn key(repository: &RepositoryName, class: &str, name: &str, version:
     key
 }
 
-/// The name and the version in a key, without its prefix.
+/// Splits the part of a key after the class prefix into the name and the version.
 pub(crate) fn split(key_suffix: &[u8]) -> Result<(String, String), TableError> {
     let text = super::text(key_suffix)?;
     let (name, version) = text.split_once('\0').ok_or(RecordError::Invalid("object"))?;

@@ -1,4 +1,12 @@
-//! The revision of each [`RowKind`]: the last command that has changed a row of that kind.
+//! The revision of each [`RowKind`]: the number of the last database command that changed a row of that kind.
+//!
+//! The table of accounts has two rows for this. One has the overall revision, which is the last command that changed a
+//! row of any kind. The other is the row of revisions, with the text `ALL UNKNOWN PREFIX=NUMBER...`.
+//!
+//! `ALL` is a copy of the overall revision. Earlier releases update only the overall revision, so the row of revisions
+//! is valid only while `ALL` equals the overall revision. `UNKNOWN` is the last command for which the changed kinds are
+//! not known, so every kind's revision is at least `UNKNOWN`. Each `PREFIX=NUMBER` word has the key prefix of one kind
+//! and its revision.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,11 +16,7 @@ use crate::row_kind::RowKind;
 use crate::rows;
 use crate::tables::{Table, TableError, TableRead, TableWrite};
 
-/// Records that the command `index` has changed these rows.
-///
-/// The row of the revisions is `ALL UNKNOWN PREFIX=NUMBER...`. Earlier releases update only the overall revision, and
-/// leave this row unchanged. So the row is valid only while `ALL` equals the overall revision. `UNKNOWN` is the last
-/// command that may have changed any kind, so every kind's revision is at least `UNKNOWN`.
+/// Records that the command `index` has changed the rows with these keys.
 pub(crate) fn note_changes<'a>(
     tables: &mut dyn TableWrite,
     index: u64,
@@ -29,7 +33,7 @@ pub(crate) fn note_changes<'a>(
     tables.put(Table::Accounts, rows::ACCOUNTS_REVISION, index.to_string().as_bytes())
 }
 
-/// Returns the last command that may have changed any kind, and the `PREFIX=NUMBER` words of the kinds changed since.
+/// Returns `UNKNOWN`, and the `PREFIX=NUMBER` words of the kinds that have changed since that command.
 pub(crate) fn read_revisions(tables: &dyn TableRead) -> Result<(u64, String), TableError> {
     let Some(all) = tables.get(Table::Accounts, rows::ACCOUNTS_REVISION)? else {
         return Ok((0, String::new()));

@@ -1,10 +1,14 @@
-//! The lines of a snapshot. Version 1 is frozen: a new version gets new kinds of lines. Only optional fields, which
-//! older releases ignore, may be added.
+//! The lines of a snapshot, which is a full copy of a node's metadata database.
 //!
-//! Each line is a JSON object with one member, whose name is the kind of the line: first `snapshot`, then all `content`
-//! (the bytes of manifests), `manifest`, `tag`, `blob` and `doomed` lines, and last `end`. Version 2, which was only
-//! written in swarms, adds `member` and `change`. Version 3 adds `unused` and `pulled`. Version 4, which
-//! is only written if there are accounts, adds `account`.
+//! The existing kinds of lines never change, except that they may get optional fields, which older releases ignore. A
+//! new version adds new kinds of lines.
+//!
+//! Each line is a JSON object with one key, which names the kind of the line. In version 1, the order is: first
+//! `snapshot`, then all `content` (the bytes of manifests), `manifest`, `tag`, `blob` and `doomed` (`Orphan`) lines,
+//! and last `end`. Version 2, which was only written in swarms, adds `member` and `change`. Version 3 adds `unused` and
+//! `pulled`. Version 4, which is only written if there are accounts, adds `account`.
+//!
+//! A swarm is a group of nodes that serve each other's images and exchange their changes of tags and manifests.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,17 +21,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::answer::{self, UnusedCause};
 
-/// The version that [`Header`] names, without the lines of a swarm.
+/// The first version of the format, and the lowest one that a [`Header`] may have.
 pub const VERSION: u32 = 1;
 
-/// The version with the lines of unused content; 2 added those of a swarm. Version 3 is written if there are no
-/// accounts.
+/// The version that adds the `unused` and `pulled` lines. It is written if there are no accounts.
 pub const UNUSED_VERSION: u32 = 3;
 
-/// The version with the lines of accounts.
+/// The version that adds the `account` lines.
 pub const ACCOUNTS_VERSION: u32 = 4;
 
-/// The maximum length of a line: a manifest of 4 MiB with six bytes for each escaped byte, and the text around it.
+/// The maximum length of a line: room for a manifest of 4 MiB in which JSON escapes every byte as six bytes, and for
+/// the text around it.
 pub const LINE_BYTES_MAX: usize = 25 << 20;
 
 /// Errors of decoding a line.
@@ -53,18 +57,18 @@ pub enum Line {
     Tag(Tagged),
     /// A blob of a repository.
     Blob(Blob),
-    /// A blob without a link whose file may still exist.
+    /// A blob that no repository has, but whose file may still exist.
     #[serde(rename = "doomed")]
     Orphan(Orphan),
     /// This node as a member of a swarm.
     Member(Member),
-    /// The newest known change of a name.
+    /// The newest known change of a tag or manifest in a swarm.
     Change(Change),
     /// A manifest or blob that may be unused.
     Unused(Unused),
     /// When a manifest was last pulled.
     Pulled(Pulled),
-    /// A row of accounts.
+    /// A row in the table of accounts, which also holds other small state.
     Account(Account),
     /// The last line.
     End(End),
@@ -73,15 +77,15 @@ pub enum Line {
 /// The header of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// [`VERSION`].
+    /// The version of the format, from [`VERSION`] to `ACCOUNTS_VERSION`.
     pub version: u32,
-    /// The number of the last command in it.
+    /// The number of the last command (change of the database) that the snapshot includes.
     pub index: u64,
     /// When it was written, in milliseconds since 1970.
     pub time_ms: u64,
 }
 
-/// The bytes of a manifest: as text where they are UTF-8 (all JSON is), else in hexadecimal.
+/// The bytes of a manifest: as text if they are valid UTF-8, as all JSON is, and otherwise in hexadecimal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
     /// Their digest.
@@ -157,7 +161,7 @@ pub struct Blob {
     pub size: u64,
 }
 
-/// A blob without a link whose file may still exist.
+/// A blob that no repository has, but whose file may still exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orphan {
     /// The blob.
@@ -177,7 +181,7 @@ pub struct Member {
     pub accounts: bool,
 }
 
-/// The newest known change of a name.
+/// The newest known change of a tag or manifest in a swarm.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     pub repository: RepositoryName,
@@ -195,7 +199,7 @@ pub struct Change {
     /// That node's signature, in hexadecimal; missing for changes of this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<String>,
-    /// When it came from another member, by this node's clock.
+    /// When the change arrived from another member, by this node's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrived_ms: Option<u64>,
 }
@@ -230,10 +234,10 @@ pub struct Pulled {
     pub time_ms: u64,
 }
 
-/// A row of accounts.
+/// A row in the table of accounts, which also holds other small state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// Its key; empty for the number of the command that last changed an account.
+    /// The key. The row with the empty key holds the number of the last command that changed another row.
     pub key: String,
     pub value: String,
 }
@@ -246,7 +250,7 @@ pub struct End {
 }
 
 impl Line {
-    /// The first line of a snapshot of the command `index`.
+    /// The first line of a snapshot of the state after the command `index`.
     #[must_use]
     pub const fn header(version: u32, index: u64, time_ms: u64) -> Self {
         Self::Snapshot(Header { version, index, time_ms })
@@ -261,7 +265,7 @@ impl Line {
         })
     }
 
-    /// The line with a line break.
+    /// Encodes the line as JSON, followed by a line break.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut line = serde_json::to_vec(self).expect("a line has string keys and no failing serializer");

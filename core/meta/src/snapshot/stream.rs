@@ -1,4 +1,5 @@
-//! A file of a [`Disk`](dockless_runtime::Disk) as a stream, written once from its beginning or read once.
+//! `Read` and `Write` adapters for a file of a [`Disk`](dockless_runtime::Disk). Both go through the file once, from
+//! its beginning.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;

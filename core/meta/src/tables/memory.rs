@@ -11,8 +11,10 @@ use super::{RANGE_ROWS_MAX, Row, Table, TableError, TableRead, TableWrite, Table
 
 type Map = BTreeMap<Bytes, Bytes>;
 
-/// Tables that are lost when they are dropped. Reading is a cheap clone, but the first write while a reader exists
-/// copies the tables that it changes, so use this for small data.
+/// Tables that are lost when they are dropped. Use them only for small data.
+///
+/// `read` makes a cheap copy-on-write clone. While such a clone exists, the first write to a table copies that whole
+/// table.
 #[derive(Debug, Default)]
 pub struct MemoryTables {
     state: Mutex<State>,
@@ -27,7 +29,7 @@ struct State {
 #[derive(Clone, Debug, Default)]
 struct Snapshot([Arc<Map>; Table::ALL.len()]);
 
-/// Writes in place and remembers how to undo it.
+/// A transaction. It changes the maps in place, and remembers how to undo each change.
 struct Writer<'a> {
     maps: &'a mut Snapshot,
     undo: Vec<Undo>,

@@ -1,4 +1,4 @@
-//! Tables in one file of the embedded database redb, on the trait [`Disk`].
+//! Tables in one file of the embedded database redb. All I/O goes through the trait [`Disk`].
 //!
 //! A [`Tables::write`] is a commit without durability: it needs no sync and stays in memory. A [`Tables::checkpoint`]
 //! is a durable commit with *quick repair*: it stores which pages are free, so that opening after a crash need not walk
@@ -24,15 +24,18 @@ type Bytewise = &'static [u8];
 /// Tables in a file.
 #[derive(Debug)]
 pub struct RedbTables {
+    /// `None` after the database was closed or moved out.
     database: RwLock<Option<Database>>,
+    /// Whether the disk was full at the last change of the file. `DiskBackend` sets this flag.
     full: Arc<AtomicBool>,
 }
 
 /// A file of a [`Disk`] as a storage backend of redb.
 struct DiskBackend {
     file: Arc<dyn DiskFile>,
-    /// Whether the last change of the file failed because the disk was full. After an error redb does not use the file
-    /// again, and later errors do not say why.
+    /// Whether the last change of the file failed because the disk was full.
+    ///
+    /// This must be remembered, because redb stops using the file after an error, and its later errors omit the cause.
     full: Arc<AtomicBool>,
 }
 
@@ -43,16 +46,16 @@ struct Reader(Vec<ReadOnlyTable<Bytewise, Bytewise>>);
 struct Writer<'txn>(Vec<redb::Table<'txn, Bytewise, Bytewise>>);
 
 impl RedbTables {
-    /// Opens or creates the file. `cache_bytes` bounds the memory for pages, read and unwritten ones together.
+    /// Opens or creates the file. `cache_bytes` limits the page cache, which also holds unwritten changes.
     ///
     /// # Errors
-    /// [`TableError::Damaged`] if the file is damaged or not such a file, [`TableError::Io`] if the disk fails.
+    /// [`TableError::Damaged`] if the file is damaged or is not a redb database, [`TableError::Io`] if the disk fails.
     pub fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> Result<Self, TableError> {
         Self::open_file(disk, path, cache_bytes, Arc::default())
     }
 
-    /// Opens the tables of the last checkpoint again, after an error [`TableError::Full`]. [`RedbTables::replace`]
-    /// continues with them.
+    /// Opens the tables of the last checkpoint again, after [`TableError::Full`]. Pass the result to
+    /// [`RedbTables::replace`] to make `self` use the reopened tables.
     pub(crate) fn reopen(
         &self,
         disk: &dyn Disk,
@@ -81,12 +84,13 @@ impl RedbTables {
             .map_err(|error| database_error(&error))
             .map_err(full_or(&full))?;
         let tables = Self { database: RwLock::new(Some(database)), full };
-        // The first write creates the tables; a reader cannot.
+        // Run an empty write to create any missing tables, because a read transaction cannot create them.
         tables.write(&mut |_| Ok(()))?;
         Ok(tables)
     }
 
-    /// Continues with the tables of [`RedbTables::reopen`]. Readers of the old ones can still read what is in memory.
+    /// Switches to the tables that [`RedbTables::reopen`] returned. Readers of the old tables can still read what is in
+    /// memory.
     pub(crate) fn replace(&self, fresh: &Self) {
         let fresh = fresh.database.write().take();
         let failed = std::mem::replace(&mut *self.database.write(), fresh);
@@ -110,7 +114,7 @@ impl RedbTables {
         Ok(Reader(tables))
     }
 
-    /// A transaction that is not durable.
+    /// Runs `work` in a transaction, and commits it without a sync.
     fn commit(&self, work: Work<'_>) -> Result<(), TableError> {
         let database = self.database.read();
         let mut transaction =
@@ -216,7 +220,7 @@ fn range(
     until: Option<&[u8]>,
     limit: usize,
 ) -> Result<Vec<Row>, TableError> {
-    // redb treats a reversed range as an error of its caller.
+    // Return early for an empty or reversed range, because redb treats a reversed range as an error of its caller.
     if until.is_some_and(|until| until <= from) {
         return Ok(Vec::new());
     }
@@ -276,7 +280,7 @@ impl StorageBackend for DiskBackend {
     }
 }
 
-/// Returns [`TableError::Full`] instead of an error that a full disk caused.
+/// Returns a function that converts an I/O error to [`TableError::Full`] if a full disk caused it.
 fn full_or(full: &AtomicBool) -> impl Fn(TableError) -> TableError + '_ {
     |error| match error {
         TableError::Io(_) if full.load(Ordering::Relaxed) => TableError::Full,
@@ -297,7 +301,7 @@ fn storage_error(error: StorageError) -> TableError {
     }
 }
 
-/// The errors of redb for a file that is too short or in another format.
+/// Whether this is the error that redb returns for a file that is too short or in another format.
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }

@@ -1,4 +1,7 @@
-//! The task that writes: each batch of commands goes to the journal, then to the tables; then the callers are answered.
+//! The writer task of the ledger, a node's metadata database.
+//!
+//! The task appends each batch of commands to the journal (the write-ahead log), applies the batch to the tables (the
+//! current state), and then answers the callers. Changes of the tables become durable at the next checkpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +18,7 @@ use crate::journal::JournalError;
 use crate::journal::frame::{BATCH_BYTES, FRAME_RECORDS_MAX};
 use crate::tables::{TableError, Tables};
 
-/// The maximum number of commands in the queue, and also in a batch. Further callers wait.
+/// The maximum number of commands in the queue. Further callers wait.
 pub(super) const QUEUE_COMMANDS_MAX: usize = 1_024;
 
 /// The maximum number of commands in a batch.
@@ -32,9 +35,10 @@ pub(super) enum Request {
 pub(super) struct Submission {
     pub(super) time_ms: u64,
     pub(super) command: Command,
+    /// The command, encoded for the journal.
     pub(super) record: Vec<u8>,
     pub(super) reply: oneshot::Sender<Result<Applied, LedgerError>>,
-    /// Its share of the queue's limit in bytes.
+    /// Counts the bytes of `record` towards the size limit of the queue.
     pub(super) permit: OwnedSemaphorePermit,
 }
 
@@ -153,6 +157,8 @@ fn journal_and_apply(
         }
         journal.append(records).map_err(|error| match error {
             JournalError::Full => LedgerError::Full,
+            // The disk became full during the write, so the batch may be in the journal. Refuse further commands until
+            // the disk has room.
             JournalError::Unsettled(_) => {
                 shared.suspend();
                 LedgerError::Delayed
@@ -161,6 +167,7 @@ fn journal_and_apply(
         })?;
     }
     let applied = apply_and_publish(shared, entries).map_err(|error| match error {
+        // The batch is already in the journal, so it will be applied once the disk has room.
         TableError::Full => {
             shared.suspend();
             LedgerError::Delayed
@@ -196,10 +203,11 @@ fn record_batch(shared: &Shared, applied: &[Applied], records: &[Vec<u8>]) {
     shared.changed.notify_one();
 }
 
-/// Stops the ledger: writes a snapshot if the tables are small, writes a checkpoint, and closes the tables. Blocks.
+/// Stops the ledger: writes a snapshot (a full copy of the state) if the tables are small, writes a checkpoint, and
+/// closes the tables. Blocks.
 fn stop(shared: &Shared) -> Result<(), LedgerError> {
     if let Err(error) = shared.check() {
-        // Waits for a running recovery and prevents another one.
+        // A recovery from a full disk may be running. The lock waits for it, and `Stopped` prevents another one.
         let _guard = shared.changing.lock();
         let mut state = shared.state.lock();
         if matches!(*state, State::Full) {
@@ -209,6 +217,7 @@ fn stop(shared: &Shared) -> Result<(), LedgerError> {
     }
     let snapshot_result = maintenance::last_snapshot(shared);
     *shared.state.lock() = State::Stopped;
+    // The tables stay open if a cluster replica takes them over.
     let is_handed_over = shared.handed_over.load(Ordering::Relaxed);
     let closed = if is_handed_over { shared.tables.checkpoint() } else { shared.tables.close() };
     // Without the snapshot nothing is lost; the journal is only kept for longer.

@@ -1,4 +1,7 @@
-//! The two tasks that write checkpoints of the tables and snapshots.
+//! The two background tasks of the ledger, a node's metadata database.
+//!
+//! One task writes checkpoints, which make the tables (the current state) durable. The other task writes snapshots,
+//! which are full copies of the state. The journal (the write-ahead log) is kept only from the oldest snapshot on.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,10 +26,12 @@ const NO_SNAPSHOT: ProblemKind = ProblemKind::warning(
     "check the disk of the data directory",
 );
 
-/// Stopping writes a snapshot only up to this total of manifests, tags and blobs, which takes about a second.
+/// A snapshot is written at shutdown only if the total of manifests, tags and blobs is at most this. A snapshot of that
+/// size takes about a second.
 const STOP_SNAPSHOT_ITEMS_MAX: u64 = 200_000;
 
-/// After this many commands without a snapshot, one is written at startup: the node may never run for a whole interval.
+/// A snapshot is written at startup if more than this many commands follow the last snapshot, because the node may
+/// never run for a whole snapshot interval.
 pub(super) const UNSAVED_COMMANDS_MAX: u64 = 1_000_000;
 
 /// Writes a checkpoint some time after each change, until the ledger ends.
@@ -45,15 +50,15 @@ pub(super) async fn checkpoints(shared: Arc<Shared>, ending: Shutdown) {
         }
         let worker = shared.clone();
         let done = shared.runtime.blocking("ledger-checkpoint", move || worker.checkpoint()).await;
-        // After a failure the ledger accepts no commands, either until it is restarted or until the disk has space.
+        // If the disk is full, wait until it has room. Any other failure lasts until a restart, so it ends this task.
         if done.is_err() || !recovery::until_there_is_room(&shared, &ending).await {
             return;
         }
     }
 }
 
-/// Writes a snapshot at regular intervals if there were changes, until the ledger ends; the first one immediately if
-/// `is_due`.
+/// Writes a snapshot at regular intervals if there were changes, until the ledger ends. If `is_due`, the first snapshot
+/// is written immediately.
 pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut is_due: bool) {
     let reporter = shared.runtime.reporter();
     loop {
@@ -92,13 +97,15 @@ pub(super) fn last_snapshot(shared: &Shared) -> Result<(), SnapshotError> {
     Ok(())
 }
 
-/// Writes a snapshot unless the newest one is of the same command or the ledger has ended, and deletes the snapshots
-/// and the part of the journal that are no longer needed. Blocks, also while another snapshot is written.
+/// Writes a snapshot, and deletes the snapshots and the part of the journal that are no longer needed.
+///
+/// Does nothing if no command follows the newest snapshot, or if the ledger accepts no commands. Blocks, and first
+/// waits for any other snapshot that is being written.
 pub(super) fn snapshot(shared: &Shared) -> Result<(), SnapshotError> {
     snapshot_for(shared, &shared.runtime.job(JOB))
 }
 
-/// As [`snapshot()`], as a part of `job`, which can cancel it.
+/// Like [`snapshot()`], but runs as part of `job`. Cancelling the job stops the work.
 fn snapshot_for(shared: &Shared, job: &Job) -> Result<(), SnapshotError> {
     let _guard = shared.snapshotting.lock();
     if shared.check().is_err() || job.is_cancelled() {
@@ -112,13 +119,14 @@ fn snapshot_for(shared: &Shared, job: &Job) -> Result<(), SnapshotError> {
         return Ok(());
     }
 
-    // The checkpoint comes first, because the journal is about to lose commands that may be in memory only.
+    // The checkpoint comes first, because the journal is about to be trimmed, and the tables may have the trimmed
+    // commands only in memory.
     shared.checkpoint().map_err(|error| tables_error(&error))?;
     snapshot::write(disk, &directory, shared.runtime.clock.unix_ms(), &view)?;
     shared.counters.snapshots.fetch_add(1, Ordering::Relaxed);
     drop(view);
 
-    // Delete old snapshots, then the journal and the events from before the oldest one that is left.
+    // Delete old snapshots. Then delete the commands and their events from before the oldest remaining snapshot.
     let oldest = snapshot::prune(&**disk, &directory, shared.settings.snapshots_kept)?;
     let first_kept = {
         let mut journal = shared.journal.lock();

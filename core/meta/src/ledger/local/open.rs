@@ -1,5 +1,8 @@
-//! Opening a ledger: use the tables if the journal continues them, else rebuild them from a snapshot, and apply the
-//! rest of the journal.
+//! Opens a ledger, a node's metadata database.
+//!
+//! The tables hold the state after some command, and the journal is the write-ahead log of commands. The existing
+//! tables are used if the journal has all later commands. Otherwise the tables are rebuilt from a snapshot, a full copy
+//! of an earlier state. In both cases the rest of the journal is then applied.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,9 +40,9 @@ pub enum OpenError {
     Io(String),
 }
 
-/// Commands that are applied again in one transaction, which bounds the memory it needs.
+/// The maximum number of commands that are replayed in one transaction. This bounds the memory of the transaction.
 const REPLAY_COMMANDS: usize = 4_096;
-/// Bytes of records that are applied again in one transaction.
+/// A transaction of replayed commands also ends once their records have this many bytes.
 const REPLAY_BYTES: usize = 16 << 20;
 
 /// Opens or creates a ledger. Blocks.
@@ -72,13 +75,16 @@ pub(super) fn open(
     }
     let view = View::new(tables.read()?)?;
     let newest_snapshot = snapshot::list(&**disk, &directory.join(SNAPSHOTS))?.last().copied().unwrap_or(0);
+    // A new snapshot is due if the tables could not be rebuilt from the newest one, or only with a very long replay.
     let has_gap_after_snapshot = journal.first() > newest_snapshot + 1;
     let snapshot_due = has_gap_after_snapshot || view.index() > newest_snapshot + UNSAVED_COMMANDS_MAX;
     Ok(Opened { journal, tables, view, replayed: found.replayed, snapshot_due })
 }
 
-/// The files in the directory of a ledger. `journal_start` is the number of the first command that the journal still
-/// has; `None` if there is no journal.
+/// The files in the directory of a ledger.
+///
+/// In the methods, `journal_start` is the number of the first command that the journal still has, or `None` if there is
+/// no journal.
 struct LedgerFiles<'a> {
     disk: &'a Arc<dyn Disk>,
     directory: &'a Path,
@@ -94,7 +100,8 @@ impl LedgerFiles<'_> {
         RedbTables::open(&**self.disk, &self.path(name), self.settings.cache_bytes)
     }
 
-    /// The existing tables and the number of their last command, if the journal continues from there.
+    /// The existing tables and the number of their last command, if the journal continues from there. `None` if the
+    /// tables must be rebuilt; unusable tables are moved aside first.
     fn existing_tables(&self, journal_start: Option<u64>) -> Result<Option<(RedbTables, u64)>, OpenError> {
         match self.disk.stat(&self.path(TABLES)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -158,8 +165,8 @@ impl LedgerFiles<'_> {
         )))
     }
 
-    /// Builds the tables in another file and renames it at the end, so that incomplete tables are never used. Number 0
-    /// is the empty ledger.
+    /// Builds the tables in another file and renames it at the end, so that incomplete tables are never used. `index`
+    /// is the number of the snapshot to load; 0 builds empty tables.
     fn rebuild_from(&self, snapshots: &Path, index: u64) -> Result<RedbTables, SnapshotError> {
         let unfinished = self.path(TABLES_UNFINISHED);
         let tables_path = self.path(TABLES);
@@ -224,7 +231,7 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// Adds what is missing to tables of an older release.
+/// Upgrades tables that an older release wrote, by adding the list of unused content.
 pub(in crate::ledger) fn upgrade(tables: &RedbTables, now_ms: u64) -> Result<(), OpenError> {
     if rows::meta_integer(&*tables.read()?, meta::FORMAT)? != Some(rows::FORMAT_WITHOUT_UNUSED) {
         return Ok(());

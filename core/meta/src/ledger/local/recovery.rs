@@ -1,4 +1,7 @@
-//! Recovery after a full disk: the tables of the last checkpoint are opened again, and the journal is applied to them.
+//! Recovers the ledger, a node's metadata database, after the disk was full.
+//!
+//! The tables are opened again at their last checkpoint (their last durable state). The later commands are then applied
+//! from the journal, the write-ahead log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +18,7 @@ use crate::tables::{TableError, Tables};
 /// How often the free space is checked.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until commands can be accepted again; false if the ledger ends or fails before.
+/// Waits until commands can be accepted again. Returns false if the ledger ends or fails first.
 pub(super) async fn until_there_is_room(shared: &Arc<Shared>, ending: &Shutdown) -> bool {
     while shared.check() == Err(LedgerError::Full) {
         let worker = shared.clone();
@@ -63,11 +66,11 @@ fn recover(shared: &Shared) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Opens the tables again and applies the commands that the journal has beyond their checkpoint.
+/// Opens the tables again and applies the commands of the journal that follow the last checkpoint.
 fn reopen(shared: &Shared) -> Result<(), OpenError> {
     let disk = &shared.runtime.disk;
     let settings = &shared.settings;
-    // An empty transaction shows whether the tables still work.
+    // An empty transaction shows whether the tables still work. If they do, they stay in use and `fresh` is `None`.
     let fresh = match shared.tables.write(&mut |_| Ok(())) {
         Ok(()) => None,
         Err(_) => {

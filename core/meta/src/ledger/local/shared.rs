@@ -1,4 +1,7 @@
-//! The state that the ledger and its tasks share.
+//! The state that the ledger, a node's metadata database, shares with its tasks.
+//!
+//! The writer task appends commands to the journal (the write-ahead log) and applies them to the tables. Two more tasks
+//! write checkpoints, which make the tables durable, and snapshots, from which the tables can be rebuilt.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,8 +31,10 @@ pub(super) struct Opened {
     pub(super) journal: Journal,
     pub(super) tables: RedbTables,
     pub(super) view: View,
+    /// The number of commands that were applied again from the journal.
     pub(super) replayed: u64,
-    /// True if the tables could not be rebuilt from what is on the disk, or only from a very long journal.
+    /// Whether a snapshot should be written immediately. True if the snapshots and the journal would not suffice to
+    /// rebuild the tables, or if the rebuild would replay a very long journal.
     pub(super) snapshot_due: bool,
 }
 
@@ -41,11 +46,12 @@ pub(super) struct Shared {
     pub(super) tables: RedbTables,
     pub(super) journal: Mutex<Journal>,
     pub(super) view: RwLock<View>,
+    /// The number of the last applied command.
     pub(super) applied: watch::Sender<u64>,
     pub(super) state: Mutex<State>,
     /// One permit for each byte of the commands that may wait for the writer.
     pub(super) waiting_bytes: Arc<Semaphore>,
-    /// Held while a snapshot is written: stopping the ledger writes one, and the task may be writing one too.
+    /// Held while a snapshot is written: stopping the ledger writes one, and the snapshot task may be writing one too.
     pub(super) snapshotting: Mutex<()>,
     /// Held while the journal and the tables change together.
     pub(super) changing: Mutex<()>,
@@ -55,7 +61,7 @@ pub(super) struct Shared {
     pub(super) checkpoint_due: Notify,
     /// Bytes written to the journal since the last checkpoint.
     pub(super) uncheckpointed: AtomicU64,
-    /// Whether the tables stay open after the stop, for a `Replica` to take over.
+    /// Whether the tables stay open after the stop, so that a `Replica` in a cluster can take them over.
     pub(super) handed_over: AtomicBool,
     pub(super) counters: Counters,
 }
@@ -130,7 +136,8 @@ impl Shared {
         self.check().err().unwrap_or_else(|| LedgerError::Failed("its writer ended unexpectedly".to_owned()))
     }
 
-    /// Accepts no more commands until the node is restarted; the first reason is kept.
+    /// Makes the ledger refuse commands until the node is restarted. If it has already failed, the earlier reason is
+    /// kept.
     pub(super) fn fail(&self, why: &str) -> LedgerError {
         let mut state = self.state.lock();
         if matches!(*state, State::Running | State::Full) {
@@ -140,7 +147,7 @@ impl Shared {
         LedgerError::Failed(why.to_owned())
     }
 
-    /// Accepts no more commands until [`recovery`](super::recovery) finds space on the disk.
+    /// Makes the ledger refuse commands until [`recovery`](super::recovery) finds space on the disk.
     pub(super) fn suspend(&self) {
         let mut state = self.state.lock();
         if matches!(*state, State::Running) {
@@ -148,6 +155,7 @@ impl Shared {
             *state = State::Full;
         }
         drop(state);
+        // Wake the checkpoint task, which runs the recovery.
         self.changed.notify_one();
     }
 
@@ -156,7 +164,7 @@ impl Shared {
         self.runtime.budget.try_allocate(Priority::Ledger, 0).is_err()
     }
 
-    /// Writes a checkpoint, so that a crash loses nothing that was applied so far and needs no replay of it. Blocks.
+    /// Writes a checkpoint, so that the commands applied so far need no replay after a crash. Blocks.
     pub(super) fn checkpoint(&self) -> Result<(), LedgerError> {
         self.uncheckpointed.store(0, Ordering::Relaxed);
         self.tables.checkpoint().map_err(|error| match error {

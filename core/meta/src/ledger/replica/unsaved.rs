@@ -1,5 +1,7 @@
-//! The changes since the last checkpoint. A full disk makes the tables unusable. Reopening them loses these changes, so
-//! the replica keeps them in memory to apply them again.
+//! The changes of a cluster node's metadata tables since their last checkpoint (their last durable state).
+//!
+//! A full disk makes the tables unusable until they are reopened, and reopening loses these changes. So the node keeps
+//! the changes in memory and applies them again.
 
 use crate::apply::{apply, apply_batch};
 use crate::command::{Command, JournalEntry};
@@ -10,7 +12,8 @@ use crate::tables::{Table, TableError, Tables};
 
 /// One transaction.
 pub(super) enum Change {
-    /// Commands that the cluster has agreed on, up to the number `last`.
+    /// Commands that the cluster has agreed on, up to the number `last`. `progress` is the encoded position in the Raft
+    /// log.
     Agreed { entries: Vec<JournalEntry>, last: u64, progress: Vec<u8> },
     /// A command about the files of this node only.
     Local { time_ms: u64, command: Box<Command> },
@@ -32,6 +35,7 @@ impl Change {
                 tables.put(Table::Meta, meta::APPLIED, &rows::encode_integer(*last))?;
                 tables.put(Table::Meta, meta::PROGRESS, progress)
             }
+            // A local command is not in the cluster's log, so it has no number and 0 is passed.
             Self::Local { time_ms, command } => apply(tables, 0, *time_ms, command).map(drop),
         })?;
         Ok(applied)
@@ -51,7 +55,8 @@ impl Unsaved {
         Ok(())
     }
 
-    /// Applies what the tables lack. A checkpoint that failed may have become durable all the same.
+    /// Applies the changes to reopened tables. Skips those that the tables already have, because a checkpoint that
+    /// reported an error may still have become durable.
     pub(super) fn replay(&self, tables: &RedbTables) -> Result<(), TableError> {
         let applied = rows::meta_integer(&*tables.read()?, meta::APPLIED)?.unwrap_or(0);
         let is_applied = |change: &Change| matches!(change, Change::Agreed { last, .. } if *last <= applied);
