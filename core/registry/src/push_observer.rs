@@ -1,4 +1,4 @@
-//! The trait [`PushObserver`]: work for which the response to a push waits.
+//! The trait [`PushObserver`]: a hook that runs after a push. The response to the push waits until the hook returns.
 
 use dockless_local::Error;
 use dockless_oci::{Digest, RepositoryName, Tag};
@@ -8,6 +8,7 @@ use dockless_runtime::async_trait;
 #[async_trait]
 pub trait PushObserver: Send + Sync {
     /// Called after a manifest and its tags are stored. An error goes to the client, but does not undo the push.
+    /// `subject` is the digest in the manifest's `subject` field, if it has one.
     async fn on_push(
         &self,
         repository: &RepositoryName,

@@ -1,4 +1,7 @@
 //! Readiness: whether a node can serve all requests.
+//!
+//! The *ledger* is the node's metadata database, which holds repositories, tags and manifests. The members of a cluster
+//! replicate it.
 
 use std::sync::Weak;
 
@@ -17,6 +20,7 @@ pub const STOPPING: ProblemKind = ProblemKind {
     remedy: "use another node",
 };
 
+/// The ledger accepts no changes, for example because the cluster has no quorum.
 const NO_CHANGES: ProblemKind = ProblemKind {
     code: "ledger",
     impact: Impact::Changes,
@@ -26,6 +30,7 @@ const NO_CHANGES: ProblemKind = ProblemKind {
              `dockless cluster recover`",
 };
 
+/// The ledger cannot be read, or the cluster continues without this node.
 const LEFT_BEHIND: ProblemKind = ProblemKind {
     impact: Impact::Pulls,
     effect: "images that this node does not know get 503",
@@ -33,6 +38,7 @@ const LEFT_BEHIND: ProblemKind = ProblemKind {
     ..NO_CHANGES
 };
 
+/// The ledger has failed or is damaged.
 const FAILED: ProblemKind = ProblemKind {
     impact: Impact::Restart,
     effect: "all changes are refused",
@@ -40,12 +46,14 @@ const FAILED: ProblemKind = ProblemKind {
     ..NO_CHANGES
 };
 
+/// The free space of the disk is below the reserve, or cannot be read.
 const FULL_DISK: ProblemKind = ProblemKind {
     code: "disk",
     remedy: "free space: `dockless du` shows what takes it, and `dockless gc --now` removes what was deleted",
     ..NO_CHANGES
 };
 
+/// The ledger has no disk space for further changes.
 const NO_ROOM: ProblemKind = ProblemKind { code: "ledger", ..FULL_DISK };
 
 /// The disk of the data directory.
@@ -53,7 +61,7 @@ const NO_ROOM: ProblemKind = ProblemKind { code: "ledger", ..FULL_DISK };
 pub struct DiskSpace {
     /// Bytes that are free.
     pub free: u64,
-    /// The free bytes that pushes must not use.
+    /// The number of bytes that pushes must leave free.
     pub reserve: u64,
 }
 
@@ -64,12 +72,12 @@ impl Registry {
         Some(DiskSpace { free: budget.free_bytes()?.ok()?, reserve: budget.reserve() })
     }
 
-    /// The usage of all quotas. Reads every repository that has one.
+    /// The usage of all quotas. Reads every repository that has a quota.
     pub fn quotas(&self) -> Result<Vec<QuotaUse>, Error> {
         self.upkeep.quotas.uses()
     }
 
-    /// Like `quotas`, for the given quotas, which need not be in force.
+    /// The usage of the given quotas, which need not be in force.
     pub fn use_of_quotas(&self, quotas: &[dockless_local::Quota]) -> Result<Vec<QuotaUse>, Error> {
         self.upkeep.quotas.uses_of(quotas)
     }
@@ -82,7 +90,7 @@ impl Registry {
         stopping.into_iter().chain(self.ledger_problem()).chain(self.disk_problem()).collect()
     }
 
-    /// A problem that only a restart of the node can solve.
+    /// The message of a problem that only a restart of the node can solve, if there is such a problem.
     pub fn failure(&self) -> Option<String> {
         self.ledger_problem()
             .filter(|problem| problem.kind.impact == Impact::Restart)
@@ -98,7 +106,7 @@ impl Registry {
         Some(match error {
             _ if !self.serves_pulls() => LEFT_BEHIND.with(error),
             LedgerError::Full => NO_ROOM.with(error),
-            // The disk hangs, which is reported as a separate problem.
+            // Report nothing if the disk hangs, because that is reported as a separate problem.
             _ if self.local.runtime.disk_watch.check().is_err() => return None,
             _ => NO_CHANGES.with(error),
         })

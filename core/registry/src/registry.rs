@@ -1,4 +1,7 @@
 //! The type [`Registry`], which wires the parts of a registry together.
+//!
+//! The *ledger* is the node's metadata database. A *source* is a place from which the node can fetch content that it
+//! lacks: an upstream registry, a container engine or another node. A *member* is a node of the same cluster or swarm.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -35,10 +38,11 @@ use crate::scan_writer::ScanWriter;
 use crate::session::Sessions;
 use crate::settings::Settings;
 
-/// How long a stop waits to store the authors of the latest changes. A cluster without a quorum cannot store them.
+/// How long shutdown waits while it stores who made the latest changes. The wait is limited because a cluster without a
+/// quorum cannot store anything.
 const AUTHORS_SAVED_WITHIN: Duration = Duration::from_secs(1);
 
-/// The parts of a registry.
+/// The inputs from which a registry is built.
 pub struct Parts<'a> {
     /// Repositories, tags and manifests.
     pub ledger: Arc<dyn Ledger>,
@@ -47,19 +51,19 @@ pub struct Parts<'a> {
     /// Clock, tasks and disk.
     pub runtime: Runtime,
     pub settings: Settings,
-    /// Sources of content that the ledger does not have. They are asked in the order of their kinds, then in this
-    /// order.
+    /// Sources of content that the ledger does not have. They are asked in the order of their kinds. Sources of
+    /// the same kind are asked in the order of this list.
     pub sources: Vec<Arc<dyn Source>>,
-    /// Other nodes that may know newer changes of tags.
+    /// The interface for asking other nodes about newer changes of tags.
     pub names: Option<Arc<dyn Names>>,
     pub metrics: &'a MetricRegistry,
 }
 
 /// The registry of a node. Clones share its state.
 ///
-/// It gives out content only through a [`Gate`](crate::Gate). Methods of its parts that take no [`Caller`](crate::Caller)
-/// do not check access; use [`Caller::may`](crate::Caller::may) before. Their futures can be dropped: a change then takes
-/// effect completely or not at all.
+/// It gives out content only through a [`Gate`](crate::Gate). A method of one of its parts checks access only if it
+/// takes a [`Caller`](crate::Caller). Before any other method, call [`Caller::may`](crate::Caller::may). The futures of
+/// these methods can be dropped: a change then takes effect completely or not at all.
 #[derive(Clone)]
 pub struct Registry {
     pub(crate) local: Arc<LocalStorage>,
@@ -80,7 +84,7 @@ pub struct Registry {
     indexer: Arc<Indexer>,
 }
 
-/// The state that is the same whichever sources a registry has.
+/// The state that a registry shares with the variants that `Registry::with_sources` creates.
 pub(crate) struct Shared {
     settings: Arc<ArcSwap<Settings>>,
     sessions: Sessions,
@@ -134,7 +138,7 @@ impl Registry {
             classifier: classifier.clone(),
             scans: scans.clone(),
             contents: contents.clone(),
-            // The caches are not shared: a registry with fewer sources may miss a signature.
+            // Each variant gets its own caches, because a variant with fewer sources may miss a signature.
             caches: Arc::default(),
         });
         let replicas = Arc::new(Replicas {
@@ -223,22 +227,22 @@ impl Registry {
         }
     }
 
-    /// Answers for the whole registry.
+    /// Answers queries about the content of the whole registry, and asks other members as needed.
     pub fn contents(&self) -> &Contents {
         &self.views.contents
     }
 
-    /// Answers for this node alone.
+    /// Answers queries about the content that this node stores.
     pub fn stored(&self) -> &Stored {
         &self.views.stored
     }
 
-    /// Finds who has pushed or deleted.
+    /// Finds the user who made a push or a deletion.
     pub fn authors(&self) -> &Arc<Authors> {
         &self.views.shared.authors
     }
 
-    /// Resolves names for pulls.
+    /// Resolves tags and digests for pulls.
     pub fn resolver(&self) -> &Resolver {
         &self.views.reader
     }
@@ -283,7 +287,7 @@ impl Registry {
         &self.policy
     }
 
-    /// Tells images from other artifacts.
+    /// Distinguishes images from other artifacts.
     pub fn classifier(&self) -> &Classifier {
         &self.views.classifier
     }
@@ -308,8 +312,8 @@ impl Registry {
         &self.indexer
     }
 
-    /// The same registry with other sources, or none. Requests of other nodes are served this way, so that two nodes do
-    /// not ask each other in a loop.
+    /// A variant of this registry that uses only `sources`, which may be empty. Such a variant serves the requests of
+    /// other nodes, so that two nodes do not ask each other in a loop.
     #[must_use]
     pub fn with_sources(&self, sources: Vec<Arc<dyn Source>>) -> Self {
         // These metrics are discarded, because the requesting nodes count the lookups.
@@ -319,7 +323,7 @@ impl Registry {
         Self::wire(self.shared.clone(), self.upkeep.clone(), fetcher, views)
     }
 
-    /// State between the requests of a client.
+    /// The state that is kept between the requests of a client.
     pub fn sessions(&self) -> &Sessions {
         &self.shared.sessions
     }
@@ -329,7 +333,8 @@ impl Registry {
         self.local.shared_keys()
     }
 
-    /// The earlier layers of the repository whose copies have this name; `None` without a data directory.
+    /// The layers that were pushed or pulled through this node earlier, for the remote repository that the node caches
+    /// under the name `copy`. `None` if the node has no data directory.
     pub fn pushed_layers(&self, copy: &RepositoryName) -> Option<PushedLayers> {
         self.deltas().pushed_layers(copy)
     }
@@ -355,7 +360,7 @@ impl Registry {
     }
 
     /// Ends the background tasks, then the ledger. Submitted changes are completed, later ones are refused. Call it
-    /// after the servers have stopped; it can be called again.
+    /// after the servers have stopped; it is safe to call more than once.
     pub fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.local.begin_stop();
@@ -378,22 +383,24 @@ impl Registry {
         pulls
     }
 
-    /// The tags that were served, and the pushes that were acknowledged, without confirmation.
+    /// The log of responses that neither other members nor the upstream registry confirmed. It lists served tags and
+    /// acknowledged pushes.
     pub fn unconfirmed_answers(&self) -> &dockless_contents::UnconfirmedAnswers {
         &self.views.unconfirmed
     }
 
-    /// The pulls of a manifest from this node, or those of all images of a repository. `HEAD` requests do not count.
+    /// Counts the pulls of the manifest `digest` from this node. If `digest` is `None`, counts the pulls of all images
+    /// of the repository. `HEAD` requests do not count.
     pub fn pull_count(&self, repository: &RepositoryName, digest: Option<&Digest>) -> PullCount {
         self.views.shared.pull_counts.get(repository, digest)
     }
 
-    /// Records that a `BlobBody::File` was damaged.
+    /// Marks a blob as missing, because its file turned out to be damaged when it was read as a `BlobBody::File`.
     pub fn report_damaged(&self, digest: &Digest) {
         self.local.note_missing(digest);
     }
 
-    /// Connects the volumes. A second call has no effect.
+    /// Connects the storage of container volumes. A second call has no effect.
     pub fn set_volumes(&self, volumes: Weak<dyn VolumeStorage>) {
         let _ = self.upkeep.quotas.volumes.set(volumes);
     }
@@ -403,7 +410,7 @@ impl Registry {
         self.upkeep.quotas.volumes.get()?.upgrade()
     }
 
-    /// [`Error::QuotaExceeded`] if the volume of a repository cannot grow by `bytes`.
+    /// Fails with [`Error::QuotaExceeded`] if the container volume that belongs to `repository` cannot grow by `bytes`.
     pub async fn check_quota(&self, repository: &RepositoryName, bytes: u64) -> Result<(), Error> {
         self.upkeep.quotas.check_growth(repository, bytes).await
     }

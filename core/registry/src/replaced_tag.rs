@@ -1,4 +1,7 @@
-//! What a node reports about a tag that changed when it joined a swarm.
+//! The report about a tag conflict that arose when a node joined a swarm (a group of nodes that share their images).
+//!
+//! The node and the swarm disagreed about the image of a tag, and only one side's image kept the tag. `is_brought` is
+//! true if the image that the node brought into the swarm won.
 
 use dockless_oci::{Digest, RepositoryName};
 use schemars::JsonSchema;

@@ -1,4 +1,8 @@
-//! The registry as a replica in a swarm: what it holds durably, and which changes of other members it takes.
+//! Replication within a swarm, a group of nodes (*members*) that share their images. This module copies blobs to this
+//! node, and decides which changes of other members the node accepts.
+//!
+//! A repository *links* a blob if the node's metadata says that the repository has the blob. The blob's file can still
+//! be missing. A *source* is a place to fetch content from, such as another member or an upstream registry.
 
 pub(crate) mod copies;
 pub(crate) mod links;
@@ -20,7 +24,7 @@ use dockless_store::{ChainList, Sharing};
 /// The maximum number of blobs that a pushed image may lack. Each missing blob costs a request to all members.
 const MISSING_MAX: usize = 1_000;
 
-/// Copies content from other nodes, and removes copies that they no longer need here.
+/// Copies content from other nodes, and removes local copies that are no longer needed.
 pub struct Replicas {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -30,7 +34,7 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Whether the repository links a blob and its file is in the store of this node.
+    /// Whether the repository links the blob, and the blob's file is in the store of this node.
     pub fn stores_blob<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -56,8 +60,10 @@ impl Replicas {
         })
     }
 
-    /// Before a member of a swarm accepts a manifest, stores the layers that the client did not upload, also those of
-    /// the platforms of an index. Fails if the client had reason to rely on a layer that cannot be copied.
+    /// Copies the layers that the client did not upload to this node. A member of a swarm calls this before it accepts
+    /// a manifest. For an index, the layers of all its platforms are included.
+    ///
+    /// Fails if a layer cannot be copied although the client had reason to believe that the registry has it.
     pub(crate) async fn store_skipped_layers(
         &self,
         context: &RequestContext,
@@ -93,6 +99,7 @@ impl Replicas {
                 self.local.note_missing(&digest);
             }
             self.fetcher.confirm_absent(repository, Some(&Reference::Digest(digest.clone()))).await?;
+            // A blob was promised if a client was told that it exists while only a source had it.
             let is_promised = self.reader.was_promised(repository, &digest);
             if is_linked || is_promised || missing > MISSING_MAX {
                 return Err(Error::ManifestBlobUnknown(vec![digest]));
@@ -109,10 +116,11 @@ impl Replicas {
         let Some(Member { node, accounts }) = view.member()? else { return Ok(()) };
         let known = view.change(repository, &name)?;
         drop(view);
-        // The manifest's deletion has arrived meanwhile.
+        // A change without a target is a deletion: the manifest was deleted meanwhile.
         if known.as_ref().is_some_and(|known| known.target.is_none()) {
             return Err(Error::ManifestUnknown);
         }
+        // The later change wins, so the time must be after that of the known change, even if this clock is behind.
         let time_ms =
             self.local.runtime.clock.unix_ms().max(known.map_or(0, |known| known.stamp.time_ms + 1));
         let repository = repository.clone();
@@ -125,8 +133,9 @@ impl Replicas {
 
     /// Whether the change of another member may be merged.
     ///
-    /// A mirror merges only tags of other mirrors for which it has no image, to serve them during an outage. It merges
-    /// no deletions, because each mirror evicts on its own.
+    /// Only repositories that mirror an upstream registry are restricted. A mirror merges a tag only if the change
+    /// comes from another mirror and this node has no image for the tag. The mirror can then serve the tag during an
+    /// outage. It merges no deletions, because each mirror evicts on its own.
     pub(crate) fn upstream_permits(&self, view: &View, change: &NameChange) -> Result<bool, Error> {
         let repository = &change.repository;
         if !self.fetcher.sources.is_mirrored(repository) {
@@ -144,7 +153,7 @@ impl Replicas {
 impl Replicas {
     /// Copies the file of a linked blob from another node if it is missing here.
     ///
-    /// [`Error::BlobUnknown`] or [`Error::Unavailable`] if no other node provides it.
+    /// Fails with [`Error::BlobUnknown`] or [`Error::Unavailable`] if no other node provides the file.
     pub fn hold_blob<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -158,23 +167,25 @@ impl Replicas {
         })
     }
 
-    /// Whether [`Replicas::hold_blob`] would have nothing to copy.
+    /// Whether this node has the file of a blob, so that [`Replicas::hold_blob`] would have nothing to copy.
     pub fn holds_blob<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
             // Take the file's lock: the garbage collector may be about to remove a file that was linked again a moment
             // ago.
-            let _staying = self.local.file_lock(digest).read().await;
+            let _file_lock = self.local.file_lock(digest).read().await;
             let is_held = !self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some();
             if is_held && self.local.blobs.sharing(digest) == Sharing::Stored {
-                // The file is in shared storage, where another member may have repaired it.
+                // Mark the blob as present, because another member may have repaired the file in shared storage.
                 self.local.note_present(digest);
             }
             Ok(is_held)
         })
     }
 
-    /// The chain list, which verifies single pieces, of a blob that is being received. The list lags up to 2 MiB behind
-    /// the readable bytes, except at the end.
+    /// The chain list of a blob that is being received. A chain list holds the hashes that verify single pieces of a
+    /// blob.
+    ///
+    /// Until the blob is complete, the list lags up to 2 MiB behind the readable bytes.
     pub fn arriving_chain_list<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -189,7 +200,7 @@ impl Replicas {
         })
     }
 
-    /// Connects the swarm, whose replicas let this node evict its own copies.
+    /// Tells eviction how to find the replicas on other members. Those replicas allow this node to evict its copies.
     pub fn set_replica_holders(&self, holders: Weak<dyn ReplicaHolders>) {
         self.evictor.set_holders(holders);
     }

@@ -1,7 +1,8 @@
 //! Removes old tags and untagged images, by retention rules or on request (`prune`).
 //!
-//! A *holder* is a member that keeps a replica of a repository. Members share the *uses* of images, such as pulls,
-//! because a recent use can keep an image.
+//! A registry can consist of several nodes, its *members*. A *holder* is a member that keeps a replica of a repository.
+//! Members tell each other about the *uses* of images, such as pulls, because a recent use can protect an image from
+//! removal.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -19,21 +20,21 @@ use dockless_runtime::{BoxFuture, async_trait};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The kind of the requests between members.
+/// The request kind with which one member asks another to prune.
 pub(crate) const KIND: &str = "prune";
 
 /// How long a member waits for a replica holder that prunes on its behalf. The holder continues after this timeout.
 const PRUNED_WITHIN: Duration = Duration::from_secs(600);
 
-/// Another member's request to prune. It grants nothing new: the holder would accept the same deletions from that
-/// member.
+/// Another member's request to prune. The request gives the sender no additional power, because the holder would
+/// accept the same deletions directly from the sender.
 #[derive(Serialize, Deserialize)]
 struct PruneUntagged {
     unused_for: Duration,
     dry_run: bool,
 }
 
-/// Removes old tags and untagged images from the whole registry, and shares the uses that keep them.
+/// Removes old tags and untagged images from the whole registry, and exchanges the uses of images with other members.
 pub struct RetentionRules {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -43,7 +44,7 @@ pub struct RetentionRules {
 }
 
 impl RetentionRules {
-    /// Sets the callback for the tags that the rules delete on this node. Only the first call has an effect.
+    /// Sets a callback that receives the tags that the rules delete on this node. Only the first callback is kept.
     pub fn observe(&self, observer: impl Fn(&RepositoryName, &[Tag]) + Send + Sync + 'static) {
         self.local.expiry_observer.get_or_init(|| Box::new(observer));
     }
@@ -62,8 +63,10 @@ impl RetentionRules {
         })
     }
 
-    /// Removes the manifests of a repository that nothing keeps and that were unused for `unused_for`, with their
-    /// files; with `dry_run` only lists them. Returns the top-level manifests, and the freed bytes.
+    /// Removes the untagged manifests of a repository that were unused for `unused_for`, and their files. A manifest
+    /// stays if an index or subject still keeps it.
+    ///
+    /// With `dry_run`, nothing is removed. Returns the top-level manifests and the number of freed bytes.
     pub fn prune_untagged<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -74,7 +77,7 @@ impl RetentionRules {
             if !dry_run {
                 self.local.writable()?;
             }
-            // Ask every holder: a member knows only for its own manifests how long they have been unused.
+            // Ask every holder, because each member knows the idle times of only the manifests that it stores.
             let holders = self.holders.others(repository).await;
             let mut answers = Vec::new();
             for holder in &holders {
@@ -82,6 +85,7 @@ impl RetentionRules {
                 answers.extend(self.holders.ask(holder, request, repository, PRUNED_WITHIN).await?);
             }
             if answers.is_empty() {
+                // No holder handled the request. `of` lists holders only if this node has no replica to prune itself.
                 if !self.holders.of(repository).await.is_empty() {
                     return Err(Error::Unavailable(format!(
                         "the members with a replica of {repository} run an earlier release: prune on one of them"
@@ -90,6 +94,7 @@ impl RetentionRules {
                 self.fetcher.names.refresh_list(repository).await?;
             }
             match self.prune_untagged_here(repository, unused_for, dry_run).await {
+                // Only other members have the repository.
                 Err(Error::NameUnknown) if !answers.is_empty() => {}
                 here => answers.push(here?),
             }
@@ -139,14 +144,15 @@ impl RetentionRules {
         })
     }
 
-    /// The tags that the rule of a repository does not keep, as far as this node knows.
+    /// The tags that the repository's retention rule would remove, as far as this node knows.
     pub(crate) async fn expiring(&self, repository: &RepositoryName) -> Result<Vec<Tag>, Error> {
         let pruner = self.gc.pruner(&(self.fetcher.clone() as _), self.local.runtime.job(USAGE_JOB));
         pruner.expiring(repository).await
     }
 
-    /// Whether retention would remove a tag that the repository lacks, if the tag had been pushed at `pushed_ms`.
-    /// Unlike the tag's history, this answer is still available after its image was garbage-collected.
+    /// Whether retention would remove `tag` if it had been pushed at `pushed_ms`. The repository does not have the tag.
+    ///
+    /// Unlike the tag's history, this answer is still available after the tag's image was garbage-collected.
     pub async fn would_expire(
         &self,
         repository: &RepositoryName,
@@ -172,12 +178,14 @@ impl RetentionRules {
         self.local.settings().retention_of(repository, self.fetcher.sources.is_mirrored(repository))
     }
 
-    /// Connects the replication rules, which may guess the times that retention sorts by.
+    /// Sets the lookup that tells which tags have a guessed push time. Retention sorts tags by push time, and
+    /// replication has to guess that time when it copies a tag without one.
     pub fn set_guessed_times(&self, times: Weak<dyn GuessedTimes>) {
         let _ = self.local.guessed_times.set(times);
     }
 
-    /// The deletion that the `history` of a tag ends with, if the tag does not exist now.
+    /// Describes the latest deletion of a tag; `None` if the tag still exists or has no history. `history` lists the
+    /// images that the tag has pointed to, the latest first.
     pub fn deletion(
         &self,
         repository: &RepositoryName,
@@ -202,7 +210,7 @@ impl RetentionRules {
         self.local.settings().untagged_after(repository, self.fetcher.sources.is_mirrored(repository))
     }
 
-    /// Connects the other members. Only the first call has an effect.
+    /// Sets the peers with which this node exchanges uses. Only the first call has an effect.
     pub fn share_uses_with(&self, peers: &[Arc<dyn UsePeers>]) {
         self.gc.uses.share_with(peers);
     }
@@ -212,17 +220,17 @@ impl RetentionRules {
         *self.gc.retention_ms.lock()
     }
 
-    /// Why the latest collection kept content that may have expired.
+    /// Why the latest garbage collection kept content that may have expired.
     pub fn retention_problem(&self) -> Option<String> {
         self.gc.uses.problem()
     }
 
-    /// The uses in a repository that this node knows.
+    /// The uses of a repository's images, as far as this node knows them.
     pub fn uses<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, Result<Uses, Error>> {
         Box::pin(async move { self.gc.uses.list(repository).await })
     }
 
-    /// Records the uses that another member knows.
+    /// Records the uses that another member has reported.
     pub fn merge_uses<'a>(
         &'a self,
         repository: &'a RepositoryName,

@@ -1,4 +1,5 @@
-//! Stores the results of scans, and requests for new ones, as referrers of their images.
+//! Stores the results of image scans, such as vulnerability scans. Each result is an OCI referrer of the scanned image.
+//! A request for a new scan is stored as a referrer too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::push::{Pusher, PutRequest};
 pub(crate) use dockless_contents::scans::{
     Counts, NewResult, REQUEST_TYPE, RESULT_TYPE, ScanResult, ScanResults,
 };
-/// Stores the results of scans, and requests for new ones.
+/// Stores scan results and scan requests.
 pub struct ScanWriter {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) uploads: Arc<Uploads>,
@@ -55,6 +56,7 @@ impl ScanWriter {
             let NewResult { outcome, problem, output, log, mut vulnerabilities } = new;
             let mut counts = vulnerabilities.as_ref().map(|_| Counts::new());
             if let Some((list, counts)) = vulnerabilities.as_mut().zip(counts.as_mut()) {
+                // Sort the most severe first, drop duplicates, and count the vulnerabilities of each severity.
                 list.sort_by(|one, other| other.severity.cmp(&one.severity).then_with(|| one.cmp(other)));
                 list.dedup_by(|one, other| {
                     (&one.id, &one.package, &one.installed) == (&other.id, &other.package, &other.installed)
@@ -72,6 +74,7 @@ impl ScanWriter {
                 layers.push(layer.clone());
                 Some(layer.digest)
             };
+            // The digest of the layer that lists the vulnerabilities.
             let mut table = None;
             if let Some(list) = vulnerabilities {
                 let bytes = Bytes::from(json!(list).to_string());
@@ -89,12 +92,12 @@ impl ScanWriter {
         })
     }
 
-    /// Asks for new scans of an image, unless that was done already.
+    /// Asks for new scans of an image, unless an earlier request is still waiting.
     async fn request_scan(&self, repository: &RepositoryName, image: &Descriptor) -> Result<(), Error> {
         let scans = self.scans.image_scans(repository, &image.digest)?;
         if !scans.has_waiting_request() {
-            // A random annotation gives each request a new digest. In a swarm, the request could otherwise be taken for
-            // an earlier one that was deleted.
+            // A random annotation gives each request a new digest. Otherwise, the other nodes of a swarm could mistake
+            // the request for an earlier request that was deleted.
             let unique =
                 BTreeMap::from([("vnd.dockless.scan.request", hex_id(&*self.local.runtime.entropy, 8))]);
             self.attach(repository, image, REQUEST_TYPE, Vec::new(), json!(unique)).await?;
@@ -102,6 +105,7 @@ impl ScanWriter {
         Ok(())
     }
 
+    /// Stores `bytes` as a blob, and returns a descriptor with the media type `kind`.
     async fn store_part(
         &self,
         repository: &RepositoryName,
@@ -113,6 +117,7 @@ impl ScanWriter {
         Ok(Descriptor::new(kind, digest, size))
     }
 
+    /// Pushes an artifact manifest whose subject is `image`, and returns the manifest's digest.
     async fn attach(
         &self,
         repository: &RepositoryName,

@@ -1,6 +1,8 @@
 //! Sessions: state between the requests of a client, such as an unfinished push.
 //!
-//! A session consists of rows in the ledger, so every member of a cluster, or of a swarm that shares accounts, has it.
+//! A session consists of named *parts*. Each part is a key-value row in the ledger, the node's metadata database. The
+//! rows are in the same table as the user accounts, and are replicated with them. So every member of a cluster sees the
+//! session, and so does every member of a swarm that shares accounts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,35 +16,37 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// The format of the rows.
+/// The version of the row format.
 const VERSION: u32 = 1;
 
-/// The maximum number and total size of the rows of one kind of session. Every member stores these rows, and each write
-/// reads them all.
+/// The maximum number of rows for one kind of session. It is limited because every member stores these rows, and each
+/// write reads them all.
 const SESSION_ROWS_MAX: usize = 10_000;
+/// The maximum total size of the rows for one kind of session.
 const SESSION_BYTES_MAX: usize = 16 << 20;
 
+/// Describes the pool that divides `SESSION_BYTES_MAX` among the clients. The pool counts in KiB.
 const SESSION_ROWS: Resource =
     Resource::new("KiB for unfinished pushes of one kind", "finish some, or try again later");
 
-/// The maximum size of one row. A command contains the row twice: its old and its new value.
+/// The maximum size of one row. A ledger command must have room for the row twice: for its old and its new value.
 const ROW_BYTES_MAX: usize = 480 << 10;
 
 /// The maximum number of attempts to change a row that other requests change concurrently.
 const TRIES_MAX: usize = 10;
 
-/// The value of a row `job/KIND/SESSION/PART`.
+/// The value of a row. The row's key is `job/KIND/SESSION/PART`.
 #[derive(Serialize, Deserialize)]
 struct SessionRow<T> {
     version: u32,
     expires_ms: u64,
-    /// The client whose share of the pool the row counts against.
+    /// The client that wrote the row. The row counts against this client's share of the pool.
     #[serde(default)]
     consumer: String,
     value: T,
 }
 
-/// State between the requests of a client, which may each go to another member. It consists of named parts.
+/// The state that is kept between the requests of a client. Each request may go to a different member.
 pub struct Session<'a> {
     local: &'a LocalStorage,
     pool: &'a Arc<Pool>,
@@ -63,7 +67,7 @@ impl Sessions {
         Self { pool: Pool::new(&local.runtime, &SESSION_ROWS, SESSION_BYTES_MAX as u64 >> 10), local }
     }
 
-    /// The session of a kind that `identity` names. Each part expires `lifetime` after its last change.
+    /// Opens the session that `kind` and `identity` identify. Each part expires `lifetime` after its last change.
     #[must_use]
     pub fn open(
         &self,
@@ -79,7 +83,7 @@ impl Sessions {
 }
 
 impl Session<'_> {
-    /// A part, unless it is missing or has expired.
+    /// Reads a part; `None` if it is missing or has expired.
     pub fn get<T: DeserializeOwned>(&self, part: &str) -> Result<Option<T>, Error> {
         let text = self.local.view()?.row(&format!("{}{part}", self.prefix))?;
         Ok(text.and_then(|text| self.read(&text)))
@@ -95,7 +99,7 @@ impl Session<'_> {
 
     /// Sets a part.
     ///
-    /// [`Error::TooManyUploads`] if the sessions of this kind are too many or too large.
+    /// Fails with [`Error::TooManyUploads`] if the sessions of this kind are too many or too large.
     pub async fn set<T: Serialize>(&self, part: &str, value: &T) -> Result<(), Error> {
         let expires_ms = self.now_ms().saturating_add(self.lifetime.as_millis() as u64);
         let text =
@@ -119,11 +123,13 @@ impl Session<'_> {
         self.local.runtime.clock.unix_ms()
     }
 
+    /// Parses a row and returns its value; `None` if the row is malformed or has expired.
     fn read<T: DeserializeOwned>(&self, text: &str) -> Option<T> {
         let row: SessionRow<T> = serde_json::from_str(text).ok()?;
         (self.now_ms() < row.expires_ms).then_some(row.value)
     }
 
+    /// Sets the row of a part to the text `after`, or deletes the row if `after` is `None`.
     fn write<'b>(&'b self, part: &'b str, after: Option<String>) -> BoxFuture<'b, Result<(), Error>> {
         Box::pin(async move {
             let key = format!("{}{part}", self.prefix);
@@ -173,7 +179,7 @@ impl Session<'_> {
         if pool.allows(in_use, kib(bytes)) { Ok(()) } else { Err(pool.refuse(&self.consumer).into()) }
     }
 
-    /// Deletes rows. If one was changed meanwhile, its batch stays until it expires.
+    /// Deletes rows in batches. If a row was changed meanwhile, all rows of its batch stay until they expire.
     async fn delete(&self, rows: Vec<(String, String)>) -> Result<(), Error> {
         let mut batch = Vec::new();
         let mut bytes = 0;

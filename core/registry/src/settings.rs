@@ -16,21 +16,23 @@ use crate::layer_urls::LayerUrls;
 /// Settings of a [`Registry`](crate::Registry).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// What the node keeps.
+    /// The settings for storage, such as quotas and retention.
     pub storage: StorageSettings,
     /// `manifests.require_blobs`: whether manifests are refused if referenced content is missing.
     pub require_blobs: bool,
     /// `manifests.bytes_max`: the maximum size of a manifest in bytes; the default of 4 MiB is also the maximum.
     pub manifest_bytes_max: usize,
-    /// `validation.manifests.urls` of distribution.
+    /// Which layer URLs a manifest may contain, like `validation.manifests.urls` of the CNCF Distribution registry.
     pub layer_urls: LayerUrls,
-    /// `trust.policy`: what images must meet to be served; of each list, the first matching rule applies.
+    /// `trust.policy`: the requirements that images must meet to be served. The rules are grouped into lists by
+    /// `PolicyRule::list`. From each list, the first matching rule applies.
     pub policy: Vec<Arc<PolicyRule>>,
-    /// `scan`: which scans the images of which repositories get.
+    /// `scan`: the scans to run, and the repositories that each scan covers.
     pub scans: Vec<ScanScope>,
     /// `trust.signature_api`: see [`Settings::announces_signature_api`].
     pub signature_api: bool,
-    /// `decryption`: the keys of repositories that are served decrypted too. The first matching rule applies.
+    /// `decryption`: the keys for encrypted repositories whose images are also served in decrypted form. The first
+    /// matching rule applies.
     pub decryption: Vec<DecryptionRule>,
 }
 
@@ -56,7 +58,7 @@ impl From<StorageSettings> for Settings {
 }
 
 impl Settings {
-    /// Whether clients are told to keep GPG signatures on this node. They then ignore their lookaside storage.
+    /// Whether clients are told to keep GPG signatures on this node. Clients then ignore their lookaside storage.
     pub fn announces_signature_api(&self) -> bool {
         self.signature_api || self.policy.iter().any(|rule| rule.trust.has_gpg_keys())
     }
@@ -72,7 +74,7 @@ impl Settings {
         rules
     }
 
-    /// The storage settings, with what follows from the trust policy.
+    /// The storage settings, extended by the repositories in which the trust policy looks for signatures.
     pub(crate) fn for_storage(&self) -> StorageSettings {
         let signature_repositories =
             self.policy.iter().filter_map(|rule| rule.signature_repository.clone()).collect();
@@ -80,7 +82,7 @@ impl Settings {
     }
 }
 
-/// Whether a repository is a bucket or an AppC keyring.
+/// Whether a repository holds data instead of images: a bucket of the object storage service, or an AppC keyring.
 pub(crate) fn holds_data(repository: &RepositoryName) -> bool {
     is_bucket(repository) || repository.as_str().rsplit('/').next() == Some("pubkeys")
 }
@@ -88,7 +90,7 @@ pub(crate) fn holds_data(repository: &RepositoryName) -> bool {
 /// What happens to an image that does not meet a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PolicyMode {
-    /// Nothing: the rule exempts its repositories from the later rules of its list.
+    /// The image is served. Such a rule exempts its repositories from the later rules of its list.
     Off,
     /// The image is served with a warning.
     Warn,
@@ -99,11 +101,12 @@ pub enum PolicyMode {
 /// What the images of some repositories must meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyRule {
-    /// Verdicts are cached by this number, so no other rule of the process may have it. Not 0.
+    /// The key under which the rule's verdicts are cached. It must be unique within the process, and must not be 0.
     pub id: u64,
-    /// The list that the rule belongs to. The rules of a list are adjacent.
+    /// The number of the list that the rule belongs to. A rule cannot override the rules of another list. The rules of
+    /// a list are adjacent in `Settings::policy`.
     pub list: usize,
-    /// Why the rule cannot be read. An unreadable rule refuses every image.
+    /// Why the rule cannot be read; `None` for a valid rule. An unreadable rule refuses every image.
     pub unreadable: Option<String>,
     /// The pattern for repositories.
     pub repositories: Pattern,
@@ -111,7 +114,7 @@ pub struct PolicyRule {
     pub mode: PolicyMode,
     /// The trusted signers, one of which must have signed. If there are none, no signature is needed.
     pub trust: Trust,
-    /// Where signatures are searched besides the repository of the image.
+    /// A repository that is searched for signatures, in addition to the repository of the image.
     pub signature_repository: Option<RepositoryName>,
     /// Whether all layers must be encrypted.
     pub require_encryption: bool,
@@ -154,7 +157,7 @@ pub struct DecryptionRule {
     pub keys: Arc<DecryptionKeys>,
 }
 
-/// Rules are equal if they share their keys.
+/// Two rules are equal if they have the same pattern and point to the same keys in memory.
 impl PartialEq for DecryptionRule {
     fn eq(&self, other: &Self) -> bool {
         self.repositories == other.repositories && Arc::ptr_eq(&self.keys, &other.keys)

@@ -1,4 +1,7 @@
 //! Stores signatures. Concurrent writes to cosign's tag are merged, and GPG signatures are stored as referrers.
+//!
+//! cosign keeps all signatures of an image in one manifest, under a tag that is derived from the image's digest. A
+//! *swarm* is a group of nodes (*members*) that each accept pushes and exchange their changes afterwards.
 
 use std::time::Duration;
 
@@ -21,15 +24,16 @@ const CONCURRENT_WITHIN_MS: u64 = 60_000;
 /// The pauses, in seconds, before a member of a swarm checks whether another member's write has replaced its own.
 const RECHECKS: [u64; 4] = [1, 2, 4, 16];
 
-/// Each failed attempt means that another signer succeeded, so this many can sign at once.
+/// The maximum number of attempts to write cosign's tag. Each failed attempt means that another signer succeeded, so
+/// this many signers can sign at once.
 const ATTEMPTS_MAX: usize = 100;
 
 impl Pusher {
     /// Stores cosign's manifest.
     ///
-    /// cosign reads the manifest, appends a signature and writes it back without a condition, so signatures that other
-    /// signers added meanwhile are merged in. The tag then points to the merged manifest, and the pushed one is stored
-    /// by digest.
+    /// cosign reads the manifest, appends a signature and writes the manifest back unconditionally. That would drop the
+    /// signatures that other signers added meanwhile, so this function merges them in. The tag then points to the
+    /// merged manifest, and the pushed manifest is stored by digest.
     pub(crate) async fn put_cosign_signatures(
         &self,
         context: &RequestContext,
@@ -40,6 +44,7 @@ impl Pusher {
         let clock = &self.local.runtime.clock;
         let rules = self.policy.policy_rules(repository);
         for _ in 0..ATTEMPTS_MAX {
+            // Fetch the latest change of the tag from the other members, so that this write supersedes it.
             self.fetcher.names.before_change(repository, vec![request.reference.clone()], None).await?;
             let current = self.local.view()?.tag(repository, tag)?;
             let mut merged = None;
@@ -79,7 +84,7 @@ impl Pusher {
     /// Rechecks cosign's tag in the background, and adds this push's signatures again if they were overwritten.
     ///
     /// Members of a swarm write without a common order, so the later of two simultaneous writes replaces the other.
-    /// Only the member that lost can notice that.
+    /// Only the member whose write was replaced can notice the loss.
     fn watch_cosign_tag(
         &self,
         context: &RequestContext,
@@ -114,8 +119,9 @@ impl Pusher {
         Ok(())
     }
 
-    /// Adds the signatures of the push `pushed` to its tag again, if the tag lacks them and was not deleted after the
-    /// ledger index `written_index`.
+    /// Adds the signatures of `pushed` to cosign's tag again, if the tag lacks them and was not deleted after the push.
+    ///
+    /// `written_index` is the position that the node's log of changes had reached right after the push.
     async fn restore_signatures(
         &self,
         context: &RequestContext,
@@ -125,6 +131,7 @@ impl Pusher {
         self.reader.refresh(&context.repository, &pushed.reference).await?;
         let current = self.reader.find_manifest(context, &pushed.reference).await?;
         let Some(bytes) = merge_cosign_manifests(&pushed.bytes, &current.bytes) else { return Ok(()) };
+        // Fail if the log shows that the tag was deleted after the push.
         let has_seen_all_events =
             EventFollower::after(written_index).visit_rest(&self.local.view()?, usize::MAX, |event| {
                 match event {

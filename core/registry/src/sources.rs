@@ -1,5 +1,8 @@
-//! Reports on a registry's sources (upstream registries, engines, other members), and on which repositories are
-//! mirrors.
+//! Reports the state of a registry's sources, and tells which repositories are mirrors.
+//!
+//! A *source* is a place from which the node fetches content that it lacks: an upstream registry, a container engine or
+//! another member of its swarm (a group of nodes that share their images). An upstream registry is *being moved in*
+//! while its content is migrated to this registry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +36,9 @@ impl Registry {
         self.fetcher.sources.is_moving_in()
     }
 
-    /// Mirrors these upstream registries from now on, and falls through to those that are being moved in. An upstream
-    /// that was configured before keeps its health and caches; running downloads finish.
+    /// Replaces the list of upstream registries, both the mirrored ones and those that are being moved in.
+    ///
+    /// An upstream that was configured before keeps its health state and its caches. Running downloads finish.
     pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>]) {
         self.views.mirror.replace_upstreams(upstreams, |labels| self.views.pulls.add_sources(labels));
     }
@@ -44,8 +48,8 @@ impl Registry {
         Box::pin(async move { self.fetcher.sources.report(STATUS_MAX, &|_| true).await })
     }
 
-    /// Like [`Registry::sources`], for the kinds that `is_asked` accepts and with the timeout `limit`. A source that
-    /// takes longer is reported with the timeout as its problem.
+    /// Like [`Registry::sources`], but asks only the kinds of sources that `is_asked` accepts. If a source takes longer
+    /// than `limit`, its report shows a timeout.
     pub fn sources_within<'a>(
         &'a self,
         limit: Duration,
@@ -55,13 +59,15 @@ impl Registry {
     }
 
     /// Whether a repository may have content that its upstream registry hides from anonymous callers. If that is
-    /// unknown, as after a restart, the registry is asked in the background.
+    /// unknown, as after a restart, the upstream registry is asked in the background.
     pub fn is_private_upstream(&self, repository: &RepositoryName) -> bool {
         self.fetcher.visibilities.is_private(repository)
     }
 
-    /// Updates [`Registry::is_private_upstream`] on a member of a swarm: if it is unknown, or before a `new` manifest
-    /// is stored, because the repository may have become private.
+    /// Asks the upstream registry whether a repository is private, to update [`Registry::is_private_upstream`].
+    ///
+    /// Only a member of a swarm asks. It asks if the answer is unknown. It also asks before the manifest `new` is
+    /// stored, because the repository may have become private.
     pub fn check_visibility<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -77,8 +83,8 @@ impl Registry {
         self.fetcher.sources.upstream_names()
     }
 
-    /// [`Error::Denied`] if this node or another member mirrors the repository, or it is the decrypted form of another,
-    /// so that nothing can be pushed to it.
+    /// Fails with [`Error::Denied`] if nothing can be pushed to the repository, because this node or another member
+    /// mirrors it, or because it is the decrypted view of an encrypted repository.
     pub fn check_not_mirrored(&self, repository: &RepositoryName) -> Result<(), Error> {
         if let Some(encrypted) = self.encrypted_repository(repository) {
             return Err(Error::Denied(format!(
@@ -93,8 +99,10 @@ impl Registry {
         Err(Error::Denied(format!("{repository} mirrors another registry{place}: push to that registry")))
     }
 
-    /// Whether a repository has images of its own: it is no mirror or decrypted view, and holds no volumes or objects.
-    /// Patterns of repositories to copy include only such repositories.
+    /// Whether a repository has images of its own. When repositories are selected for copying, a pattern matches only
+    /// such repositories.
+    ///
+    /// False for mirrors, for decrypted views, and for repositories that store volumes or buckets of object storage.
     pub fn holds_own_images(&self, repository: &RepositoryName) -> bool {
         use crate::access::Namespace::{self, Buckets, Decrypted, Volumes};
         !matches!(Namespace::of(repository.as_str()), Some(Volumes | Buckets | Decrypted))

@@ -1,4 +1,8 @@
-//! Users, organisations, tokens and public repositories.
+//! The REST API's requests and responses for users, organisations, tokens and public repositories.
+//!
+//! A *robot* is an account for automation, and a token is its password. A *workload*, such as a CI job, logs in as a
+//! robot with an OIDC token instead of a secret. A personal token without grants has all permissions of its user. A
+//! "member that answers" is a reachable node of the registry, not a member of an organisation.
 
 use std::collections::BTreeSet;
 

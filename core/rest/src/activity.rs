@@ -1,4 +1,9 @@
-//! The latest pulls, pushes, deletions and audit events.
+//! The REST API's responses that list the latest pulls, pushes, deletions and audit events.
+//!
+//! A *member* is a node of the registry's cluster or swarm. An answer is *unconfirmed* if the node served a tag or
+//! acknowledged a push without confirmation by other members or the upstream registry. A *delta* is the difference
+//! between two layers, which is downloaded instead of a whole layer. To get the next page of a list, a client sends the
+//! value of `next` as the query parameter `after`.
 
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName, Tag};

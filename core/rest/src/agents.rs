@@ -1,5 +1,7 @@
-//! Messages for agents, the nodes that cache images for one machine: the list of servers that they get from their
-//! cluster, and the information about mirrored images that they exchange.
+//! Messages for agents. An *agent* is a node that caches images for one machine.
+//!
+//! An agent gets a list of servers from its cluster. Agents also exchange information about the images that they mirror
+//! from upstream registries.
 
 use dockless_oci::Digest;
 use serde::{Deserialize, Serialize};
@@ -7,13 +9,13 @@ use serde::{Deserialize, Serialize};
 /// The path of the [`ServerList`]. An agent authenticates there with its token.
 pub const SERVERS_PATH: &str = "/agent/v1/servers";
 
-/// The header with the id of the server, in every response at [`SERVERS_PATH`].
+/// The header that holds the id of the responding server. Every response at [`SERVERS_PATH`] has it.
 pub const SERVER_HEADER: &str = "dockless-server";
 
 /// The current servers of a cluster; empty if the node is not in a cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ServerList {
-    /// In any order.
+    /// The servers, in no particular order.
     pub servers: Vec<Server>,
 }
 
@@ -26,7 +28,7 @@ pub struct Server {
     pub urls: Vec<String>,
     /// The certificate that clients must trust, in PEM format.
     pub authority: Option<String>,
-    /// Its `swarm.zone`; empty without one.
+    /// The value of the server's setting `swarm.zone`; empty if that is not set.
     #[serde(default)]
     pub zone: String,
 }
@@ -37,22 +39,25 @@ pub struct Server {
 pub struct Publicity {
     /// The digest of the content, if the upstream has served it without a login.
     pub public: Option<Digest>,
-    /// Since when the tag points to `public` at the upstream, in milliseconds since 1970; 0 if that is unknown.
+    /// The time at which the upstream's tag began to point to `public`, in milliseconds since 1970; 0 if unknown.
     pub since_ms: u64,
     /// Whether the upstream refused the last anonymous request for the repository.
     pub is_private: bool,
-    /// The image that the tag points to, public or not, and since when (as in `since_ms`).
+    /// The image that the tag points to, whether or not it is public. The number is the time at which the tag began to
+    /// point to that image, in the format of `since_ms`.
     #[serde(default)]
     pub tagged: Option<(Digest, u64)>,
     /// The image that has this tag in the container engine of the agent's machine.
     #[serde(default)]
     pub in_engine: Option<Digest>,
-    /// The upstream's latest decision on the credentials that the request names.
+    /// Whether the upstream last accepted or refused the login that the asking agent names in its request.
     #[serde(default)]
     pub consent: Option<Consent>,
 }
 
-/// Whether a registry accepted one login for one repository. The later decision wins; at equal times, a refusal wins.
+/// Whether an upstream registry accepted one login for one repository.
+///
+/// Of two decisions, the greater one in the derived order wins: the later one, or the refusal if the times are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Consent {
     /// When the registry answered, in milliseconds since 1970.

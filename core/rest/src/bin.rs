@@ -1,4 +1,7 @@
-//! The recycle bin: listing, restoring and purging deleted images.
+//! The REST API's requests and responses for the recycle bin: listing, restoring and purging deleted images.
+//!
+//! A *member* is a node of the registry's cluster or swarm. One deletion can remove several images, which then share
+//! the same `deleted_ms`. To get the next page of the bin, a client sends the value of `next` as the parameter `after`.
 
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use schemars::JsonSchema;

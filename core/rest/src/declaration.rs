@@ -1,4 +1,5 @@
-//! The description of one entry of [`operations`](crate::operations): method, path, permission and schemas.
+//! The types that describe an operation of the REST API: its method, path, permission and schemas. The module
+//! [`operations`](crate::operations) has the table of all operations.
 
 use dockless_registry::access::Action;
 use schemars::JsonSchema;
@@ -50,7 +51,7 @@ impl Method {
 pub enum Requirement {
     /// No permission is needed.
     Nothing,
-    /// The permission to list repositories. The response has only those that the caller may see.
+    /// The permission to list repositories. The response has only the repositories that the caller may see.
     List,
     /// The permission for this action in the repository that the path or the query names.
     Repository(Action),
@@ -64,8 +65,8 @@ pub enum Requirement {
     State,
     /// The permission to manage the node.
     Administrator,
-    /// The caller must use the admin socket. These operations read or write files of the node, hand out its keys, or
-    /// take long.
+    /// The caller must use the node's local admin socket. These operations read or write files of the node, hand out
+    /// its keys, or take a long time.
     Operator,
 }
 
@@ -98,7 +99,7 @@ pub(crate) const fn flag(name: &'static str, meaning: &'static str) -> Parameter
     Parameter { kind: "boolean", ..text(name, meaning) }
 }
 
-/// The body of a request that needs none.
+/// The body type of an operation that takes no request body.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct NoBody {}
 
@@ -114,7 +115,8 @@ pub struct NamedSchema {
     pub schema: Value,
 }
 
-/// Returns the schema of a type as the node reads it (`Contract::Deserialize`) or writes it; `None` if it has none.
+/// A function that returns the schema of a type, or `None` if the type has no schema. The `Contract` selects the form
+/// that the node reads (`Contract::Deserialize`) or the form that it writes.
 pub type Describe = fn(Contract) -> Option<NamedSchema>;
 
 /// The body of a request or response, which may have a JSON schema.

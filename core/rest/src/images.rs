@@ -1,4 +1,7 @@
-//! Manifests, and the configuration and files of images.
+//! The REST API's responses that describe manifests, and the configuration and files of images.
+//!
+//! A *source* is a place from which the node fetches content that it lacks, such as an upstream registry or a container
+//! engine. To get the next page of a list, a client sends the value of `next` as the query parameter `after`.
 
 use std::collections::BTreeMap;
 
@@ -66,10 +69,11 @@ pub struct Details {
 }
 
 impl Details {
-    /// Whether the node has sent `trust`, `about`, `scans`, `pulls` and `audience`. Earlier releases do not, and the
-    /// defaults of these fields are not facts.
+    /// Whether the node has sent `trust`, `about`, `scans`, `pulls` and `audience`. Earlier releases do not send
+    /// them. The fields then hold default values, which say nothing about the manifest.
     #[must_use]
     pub fn is_assessed(&self) -> bool {
+        // A node that sends these fields always sets `kind`.
         !self.about.kind.is_empty()
     }
 }

@@ -1,4 +1,8 @@
-//! The state of one node: health, readiness, status and container engines.
+//! The REST API's responses about the state of one node: health, readiness, status and container engines.
+//!
+//! A *member* is a node of a cluster or swarm. An *agent* is a node that caches images for one machine. A *guest* is a
+//! node that pulls through the members of a swarm without being a member. A *scrub* reads all blobs and verifies them.
+//! An *authority* is a certificate authority.
 
 use std::path::PathBuf;
 

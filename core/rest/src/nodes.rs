@@ -1,4 +1,10 @@
-//! The swarm and the cluster of a node.
+//! The REST API's requests and responses for the swarm or cluster of a node.
+//!
+//! Both are groups of nodes, which are called *members*. The members of a *cluster* elect a leader, which orders all
+//! changes. The members of a *swarm* each accept changes, and exchange them afterwards.
+//!
+//! An *agent* is a node that caches images for one machine. A *guest* is a node that pulls through the members of a
+//! swarm without being a member. A member is *away* while it does not answer.
 
 use std::collections::BTreeMap;
 

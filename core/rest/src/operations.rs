@@ -1,7 +1,13 @@
 //! All operations of the REST API, each with its path, permission, request and response. The server routes by this
 //! table, the commands build their requests from it, and the OpenAPI document describes it.
 //!
-//! Where several paths match a request, the first applies. The comments are the summaries in the document.
+//! An entry has the form `Name(path placeholders) = Method "path", permission; [query] RequestBody => Response;`. Its
+//! doc comment becomes the operation's summary in the OpenAPI document. If several paths match a request, the first
+//! entry applies.
+//!
+//! The *ledger* is the node's metadata database, and the *bin* holds deleted images. Clusters and swarms are groups of
+//! nodes (*members*). An *agent* is a node that caches images for one machine. A *guest* pulls through members without
+//! being one. A *robot* is an account for automation. The permission `Operator` requires the local admin socket.
 
 mod typed;
 

@@ -1,4 +1,7 @@
-//! Fetching images from upstream registries step by step, so that a command can show the progress.
+//! The REST API's requests and responses for fetching images from upstream registries in advance.
+//!
+//! A client works in three steps, so that it can show the progress. `FindImages` lists the images that match a pattern,
+//! `PlanImage` lists the blobs of one image, and `FetchBlob` is repeated until the node has the blob.
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 use schemars::JsonSchema;

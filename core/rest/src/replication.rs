@@ -1,4 +1,8 @@
-//! Replication: the state of the rules that copy images to and from other registries.
+//! The REST API's requests and responses for replication rules, which copy images to and from other registries.
+//!
+//! A rule copies tags from a *source* registry to a *target* registry. A *comparison* is a run that compares all tags
+//! of the rule on both sides, and copies those that differ. Requests for a comparison are numbered, so that a client
+//! can tell when its comparison has ended.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -69,7 +73,7 @@ pub struct RequestedRun {
 }
 
 impl RuleStatus {
-    /// The seconds for which the target has lacked a change.
+    /// How many seconds the target has been behind the source; 0 if the target is up to date.
     #[must_use]
     pub fn lag_seconds(&self, now_ms: u64) -> u64 {
         self.behind_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms) / 1000)

@@ -1,4 +1,9 @@
-//! Repositories and their tags.
+//! The REST API's requests and responses for repositories and their tags.
+//!
+//! A *source* is a place from which the node fetches content that it lacks, such as an upstream registry or a container
+//! engine. An engine may have to *export* an image before its digest is known. A *link* is the record that a repository
+//! has a blob, and the *bin* holds deleted images. To get the next page of a list, a client sends the value of `next`
+//! as the query parameter `after`.
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::PullCount;

@@ -1,4 +1,6 @@
-//! Routing: finds the operation for the method and path of a request.
+//! Routing: finds the operation of the REST API that matches the method and path of a request.
+//!
+//! Each operation declares a path with placeholders, such as `/repositories/{repository}/tags`.
 
 use crate::declaration::{Declaration, Method};
 use crate::operations::{Operation, Request, Typed};
@@ -18,7 +20,7 @@ pub struct Route {
 /// Why a request has no [`Route`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RouteError {
-    /// No operation has its path.
+    /// No operation matches the path of the request.
     Unknown,
     /// The path exists, but not with this method. Holds the value of the `Allow` header.
     Method(&'static str),
@@ -73,7 +75,7 @@ impl Route {
         self.parts.iter().find(|(placeholder, _)| *placeholder == name).map(|(_, value)| value.as_str())
     }
 
-    /// Like [`Route::get`], for a placeholder that the path of the operation is known to have.
+    /// Like [`Route::get`], but the path of the operation must have the placeholder.
     #[must_use]
     pub fn part(&self, name: &str) -> &str {
         debug_assert!(self.get(name).is_some(), "{:?} has no {name}", self.operation);

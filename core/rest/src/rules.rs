@@ -1,4 +1,7 @@
-//! Rules as clients see them: the fields of each kind, by their names in the configuration, and the rule of a plan.
+//! Describes the rules in the registry's settings, such as retention rules, quotas and webhooks.
+//!
+//! `KINDS` lists the fields of each kind of rule, and the web console builds its forms from that list. `RetentionRule`
+//! is the form in which the REST API shows a retention rule in a garbage collection plan.
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use Input::{Choice, File, Files, Flag, Lines, Number, Secret, Text, Words};
 
-/// How a field is typed in.
+/// How a user enters the value of a field.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Input {
     /// One line.
@@ -22,18 +25,19 @@ pub enum Input {
     Lines,
     /// The text of a file, such as a certificate.
     File,
-    /// The same, for a setting that is a list of files.
+    /// Like `File`, but for a setting that is a list of files.
     Files,
-    /// It is never shown.
+    /// A secret, whose value is never shown.
     Secret,
     /// A box to tick.
     Flag,
-    /// One of these values, each with its label. The first is the default.
+    /// A choice among `(value, label)` pairs. The first pair is the default.
     Choice(&'static [(&'static str, &'static str)]),
 }
 
 /// One field of a rule.
 pub struct Field {
+    /// The field's name in the configuration.
     pub name: &'static str,
     pub label: &'static str,
     pub input: Input,
@@ -53,18 +57,19 @@ const fn required(name: &'static str, input: Input, label: &'static str, example
 pub struct Kind {
     /// Its key in the settings.
     pub key: &'static str,
-    /// Its name among the rules of owners, if they may set it.
+    /// The name under which the owners of an organisation set rules of this kind; `None` if owners may not set them.
     pub own: Option<&'static str>,
     pub title: &'static str,
-    /// One rule, for sentences.
+    /// The noun for a single rule of this kind, for use in sentences.
     pub noun: &'static str,
+    /// A short explanation for users.
     pub about: &'static str,
     pub fields: &'static [Field],
     /// The fields that most rules leave out.
     pub further: &'static [Field],
-    /// Whether it has a connection test.
+    /// Whether a rule of this kind has a network address, so that the connection can be tested.
     pub has_address: bool,
-    /// Whether there is at most one.
+    /// Whether the settings can hold at most one rule of this kind.
     pub is_single: bool,
 }
 
@@ -78,6 +83,7 @@ const ALLOWED_GROUPS: Field = field("allowed_groups", Lines, "Only these groups 
 const ADMINISTRATOR_GROUPS: Field =
     field("administrator_groups", Lines, "Groups of administrators, one a line", "");
 
+/// The default values for the entries of `KINDS`.
 const RULE: Kind = Kind {
     key: "",
     own: None,

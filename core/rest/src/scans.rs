@@ -1,4 +1,7 @@
-//! The scans of an image, and their reports.
+//! The REST API's responses for image scans, such as vulnerability scans, and for searches in their results.
+//!
+//! A scan runs a scanner program on an image. The program's standard output is either parsed into a list of
+//! vulnerabilities or shown as text. To get the next page, a client sends the value of `next` as the parameter `after`.
 
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::scans::{ScanRow, ScanSummary, Vulnerability};
@@ -112,7 +115,7 @@ impl Vulnerable {
 }
 
 /// Quotes a cell, and prevents CSV injection: package names are untrusted, and a spreadsheet would run text that begins
-/// with one of these characters as a formula.
+/// with a character such as `=` as a formula.
 fn csv_cell(text: &str) -> String {
     let escape = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { "'" } else { "" };
     format!("\"{escape}{}\"", text.replace('"', "\"\""))

@@ -1,10 +1,13 @@
-//! The settings of the registry: those that are kept in the ledger, and are the same on all members.
+//! The REST API's requests and responses for the settings that all nodes (*members*) of a registry share.
+//!
+//! These settings are kept in the *ledger*, the replicated metadata database. A *rule* is one entry of a setting that
+//! is a list, such as `gc.retention`. In responses, the placeholder `(secret)` replaces the value of each secret.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The version of the set of settings that this release understands. Members announce their level, and settings can be
-/// changed only while no member has a lower one.
+/// The version of the settings schema that this release understands. Each member announces its level. Settings can be
+/// changed only while no member has a lower level than this.
 pub const LEVEL: u8 = 4;
 
 /// The maximum number of names that the description of an effect lists.
@@ -219,7 +222,7 @@ pub enum EffectKind {
 }
 
 impl Effect {
-    /// The effect with this sentence.
+    /// Creates an effect. `description` is a sentence for users.
     pub fn new(kind: EffectKind, description: impl Into<String>) -> Self {
         Self { kind, description: description.into() }
     }

@@ -1,4 +1,9 @@
-//! Garbage collection, pruning, backups, and moving blobs to another backend.
+//! The REST API's requests and responses for storage: unfinished uploads, garbage collection, pruning, backups, disk
+//! usage, and moving blobs to another backend.
+//!
+//! The *ledger* is the node's metadata database. A *bucket* is external object storage that holds blobs. A *swarm* is a
+//! group of nodes (*members*) that share their images. Long work takes several requests: each response has a cursor,
+//! `after`, which the client sends with the next request.
 
 use std::path::PathBuf;
 

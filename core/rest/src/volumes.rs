@@ -1,4 +1,8 @@
-//! Volumes, their mounts and their snapshots.
+//! The REST API's requests and responses for container volumes, their mounts and their snapshots.
+//!
+//! The data of a volume is stored in *chunks*, which the *members* (nodes) of a cluster copy from each other. The
+//! *users* of a volume are the containers and directories for which it is mounted. To get the next page of a list, a
+//! client sends the value of `next` as the query parameter `after`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -58,7 +62,7 @@ pub enum User {
 }
 
 impl User {
-    /// The directory, unless it is a container.
+    /// The directory at which the volume is mounted; `None` if the user is a container.
     #[must_use]
     pub fn directory(&self) -> Option<&Path> {
         match self {

@@ -1,8 +1,15 @@
 //! The files of one layer in the span cache. A span is a part of a layer that can be read by itself. All calls block.
 //!
-//! `spans/DIGEST-ID/` has a copy of the `index`, the sparse file `data`, `present` with a byte for each span, the
-//! [order](crate::order), and `record`. Only a pinned layer is synced: each span is verified whenever it is
-//! read.
+//! The layer's directory, `spans/DIGEST-ID/`, has these files:
+//!
+//! - `index`: a copy of the layer's index, which lists the spans and their checksums.
+//! - `data`: a sparse file with the cached spans.
+//! - `present`: one byte for each span, which is 1 if the span is cached.
+//! - `order`: the [order](crate::order) in which containers first read the spans.
+//! - `record`: the `CacheState`, as JSON.
+//!
+//! The files are synced to disk only for a pinned layer, which must survive a loss of power. Other layers need no sync,
+//! because each span is verified whenever it is read.
 
 use std::io;
 use std::ops::Range;
@@ -21,8 +28,8 @@ use crate::found;
 use crate::indexes::{read_index, write_derived};
 use crate::secret::{Cipher, OpenedIndex};
 
-/// The maximum number of repositories in a record. For a further one, a source confirms at each use that it has the
-/// layer.
+/// The maximum number of repositories in a record. If a repository is not in the record, each use needs a new
+/// confirmation that the repository has the layer.
 const REPOSITORIES_MAX: usize = 64;
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
@@ -50,6 +57,7 @@ impl CacheState {
         write_derived(disk, &Self::path(directory), &serde_json::to_vec(self)?)
     }
 
+    /// Puts `repository` first in the list. If the list is then too long, the oldest entry is dropped.
     pub(crate) fn add(&mut self, repository: &RepositoryName) {
         self.repositories.retain(|known| known != repository);
         self.repositories.insert(0, repository.clone());
@@ -63,7 +71,8 @@ pub(crate) struct CachedLayer {
     index: OpenedIndex,
     index_file: Arc<dyn DiskFile>,
     data: Arc<dyn DiskFile>,
-    /// The cipher of `data`. For a seekable layer it is the layer's, so `data` has the bytes of the blob.
+    /// The cipher that encrypts `data`. If the layer is seekable (its spans are ranges of the blob), this is the
+    /// layer's own cipher, so that `data` has the same bytes as the blob.
     pub(crate) data_cipher: Cipher,
     present_file: Arc<dyn DiskFile>,
     present: Box<[AtomicBool]>,
@@ -130,7 +139,7 @@ impl CachedLayer {
         present.map(|span| self.index().stored_range(span)).map(|range| range.end - range.start).sum()
     }
 
-    /// Decrypts the bytes of a span as `data` has them; `None` if they are wrong.
+    /// Decrypts and verifies a span. `stored` has the form that is kept in `data`. `None` if the checksum is wrong.
     pub(crate) fn verify(&self, span: usize, stored: Bytes) -> Option<Bytes> {
         let plain = self.data_cipher.apply(self.index().stored_range(span).start, stored);
         self.index().verify(span, &plain).then_some(plain)
@@ -160,14 +169,14 @@ impl CachedLayer {
         Ok(())
     }
 
-    /// Makes the index, and the spans so far, survive a loss of power.
+    /// Syncs the index and the cached spans to disk, so that they survive a loss of power.
     pub(crate) fn sync(&self, disk: &dyn Disk) -> io::Result<()> {
         [&self.index_file, &self.data, &self.present_file].iter().try_for_each(|file| file.sync_data())?;
-        // The layer's directory, `spans`, and the data directory.
+        // Sync three directories: the layer's directory, its parent `spans`, and the node's data directory.
         self.directory.ancestors().take(3).try_for_each(|directory| disk.sync_dir(directory))
     }
 
-    /// The bytes of the tar archive in a verified span.
+    /// Decompresses a verified span into its part of the layer's tar archive.
     pub(crate) fn decompress(&self, span: usize, plain: Bytes) -> Result<Bytes, IndexError> {
         self.index().decompress(span, plain, &self.read_index(self.index().window_range(span))?)
     }
@@ -176,6 +185,7 @@ impl CachedLayer {
         self.index().entries(&self.read_index(self.index().entries_range())?)
     }
 
+    /// Reads and decrypts a byte range of the index.
     fn read_index(&self, range: Range<u64>) -> Result<Bytes, IndexError> {
         let stored = read(&*self.index_file, self.index.start + range.start..self.index.start + range.end);
         Ok(self.index.cipher.apply(range.start, stored.map_err(|_| IndexError::Damaged)?))

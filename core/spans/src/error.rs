@@ -1,4 +1,7 @@
-//! Why a part of a layer cannot be read.
+//! The errors of reading a part of a layer.
+//!
+//! The *index* of a layer divides it into *spans*, which can be fetched and verified one by one. A *source* is a place
+//! to fetch them from, such as another node or an upstream registry.
 
 use std::io;
 use std::sync::Arc;
@@ -43,22 +46,22 @@ pub enum SpanError {
         /// Why the last attempt failed.
         source: Arc<SpanError>,
     },
-    /// No source has the whole layer and sends ranges of it.
+    /// There is no source that both has the whole layer and supports range requests.
     #[error("no source sends parts of the layer {0}")]
     NoSource(Digest),
-    /// The node could fetch the layer only as long as it remembers the login of a client.
+    /// The layer needs a login, and the node has only a client's login, which it remembers for a short time.
     #[error("the layer {0} needs a login, and this node has none of its own for that registry")]
     NeedsClientLogin(Digest),
     /// No source answered within the read timeout.
     #[error("no source answered in time")]
     Timeout,
-    /// A span is not cached, and no node runs that could fetch it.
+    /// A span is not cached, and cannot be fetched because the node is not running.
     #[error("the node does not run")]
     Offline,
     /// A span was fetched, but not written to the cache.
     #[error("a span of the layer {0} could not be written to the span cache")]
     NotCached(Digest),
-    /// The registry is in memory.
+    /// The registry runs in memory, so it has no directory for indexes and spans.
     #[error("this registry has no data directory")]
     NoDataDirectory,
     /// The disk is full.

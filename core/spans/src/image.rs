@@ -1,4 +1,9 @@
 //! An image whose files can be read before its layers have arrived.
+//!
+//! The *index* of a layer divides it into *spans*, which are fetched on demand and kept in the *span cache* on disk.
+//! The spans of a *seekable* layer can be downloaded one by one. Any other layer must be unpacked from its beginning.
+//! While an image is mounted, a background download fetches its remaining spans. That download pauses while readers
+//! wait for other spans. Each such wait counts as a *miss*.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -25,15 +30,16 @@ use crate::{DOWNLOADS_MAX, IndexSettings, Layers, order};
 
 /// The maximum number of layers that are opened concurrently.
 const OPENED_AT_ONCE: usize = 16;
-/// Once readers have waited for one in this many spans, they probably want the whole image, and the background download
-/// no longer pauses.
+/// The background download stops pausing once the misses reach `1 / MISSED_SHARE` of the image's spans, because the
+/// readers then probably want the whole image.
 const MISSED_SHARE: u64 = 4;
-/// The download pauses until at least this many waits, because a container's start reads most of a small layer.
+/// The minimum number of misses before the download stops pausing. The share alone is not enough, because the start of
+/// a container reads most of a small layer.
 const MISSES_MIN: u64 = 64;
 /// The delays between attempts to complete an image.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// The layers of an image. A mount keeps this, and no longer needs the manifest.
+/// The layers of an image. A mount stores this record, so that it no longer needs the manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageRecord {
     /// The repository that has its layers.
@@ -68,12 +74,12 @@ pub struct ImageProgress {
 pub struct LazyImage {
     /// The indexes and the span cache of the node.
     node: Arc<Layers>,
-    /// Each layer with the origin of its spans, which is `None` while no node runs.
+    /// Each layer, with the origin from which its spans are fetched. The origin is `None` for an image opened offline.
     layers: Arc<[(Arc<Layer>, Option<Origin>)]>,
 }
 
 impl Layers {
-    /// Opens the layers of an image of `repository`.
+    /// Opens the layers of an image of `repository`. `otherwise` says what to do with a layer that has no index.
     pub async fn open_image(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -98,8 +104,8 @@ impl Layers {
         Ok(LazyImage { node: self.clone(), layers: layers.into() })
     }
 
-    /// Opens the image of a mount again after a restart, from the directories of [`LazyImage::directories`] as far as they
-    /// are intact.
+    /// Opens the image of a mount again after a restart, from the cache directories that [`LazyImage::directories`]
+    /// returned. If one of them is missing or damaged, the image is opened afresh.
     pub async fn reopen_image(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -118,7 +124,8 @@ impl Layers {
         Ok(LazyImage { node: self.clone(), layers: layers.into() })
     }
 
-    /// Keeps directories of the span cache until the result is dropped, for a mount whose image is not open yet.
+    /// Protects directories of the span cache from eviction until the result is dropped. A mount needs this while its
+    /// image is not open yet.
     pub fn keep_directories(&self, directories: &[PathBuf]) -> impl Send + use<> {
         let kept: Arc<[PathBuf]> = directories.into();
         self.kept.lock().push(Arc::downgrade(&kept));
@@ -127,8 +134,8 @@ impl Layers {
 }
 
 impl LazyImage {
-    /// Opens layers in the span cache of a node that does not run. Spans that are missing fail after `read_timeout`.
-    /// `None` if a layer is encrypted or damaged.
+    /// Opens layers from the span cache while the node is not running. A read of a missing span fails after
+    /// `read_timeout`. Returns `None` if a layer is encrypted or damaged.
     pub fn offline<'a>(
         runtime: &'a Runtime,
         data: &'a Path,
@@ -163,7 +170,7 @@ impl LazyImage {
     /// An image with only these layers.
     ///
     /// # Panics
-    /// If it has fewer.
+    /// If the range reaches beyond the layers of the image.
     #[must_use]
     pub fn part(&self, layers: Range<usize>) -> Self {
         Self { node: self.node.clone(), layers: self.layers[layers].into() }
@@ -216,7 +223,7 @@ impl LazyImage {
         }
     }
 
-    /// Allocates the disk space that a mount needs: that of layers which can only be read after they were unpacked.
+    /// Allocates the disk space that a mount needs, which is the space for the layers that are not seekable.
     pub fn allocate(&self) -> BoxFuture<'_, Result<(), SpanError>> {
         self.allocate_where(|layer| layer.index().layout == Layout::Unpacked)
     }
@@ -261,11 +268,12 @@ impl LazyImage {
         )
     }
 
-    /// The top layer as a directory of overlayfs. `self` must have all layers below that layer, unless the result does
-    /// not [depend on them](OverlayLayer::depends_on_lower).
+    /// Describes the top layer as a directory of overlayfs. `is_lowest` says that it is the image's base layer.
+    ///
+    /// If the result [depends on lower layers](OverlayLayer::depends_on_lower), `self` must contain all of them.
     ///
     /// # Panics
-    /// If it has no layer.
+    /// If the image has no layer.
     pub fn overlay_layer(&self, is_lowest: bool) -> BoxFuture<'_, Result<OverlayLayer, SpanError>> {
         Box::pin(async move {
             let _permit = self.node.builds.acquire().await;
@@ -280,6 +288,7 @@ impl LazyImage {
                 };
                 let top = layers.len() - 1;
                 let mut layer = read(top, is_lowest)?;
+                // Inherit metadata from the lower layers, the nearest first, until none is missing.
                 for lower in (0..top).rev() {
                     if !layer.is_settled() {
                         layer.inherit(&read(lower, lower == 0)?).map_err(|error| failed(top, error))?;
@@ -291,7 +300,7 @@ impl LazyImage {
         })
     }
 
-    /// Merges the entries of the layers.
+    /// Merges the tar entries of all layers into the file tree of the image.
     pub fn tree(&self) -> BoxFuture<'_, Result<Tree, SpanError>> {
         Box::pin(async move {
             let _permit = self.node.builds.acquire().await;
@@ -321,7 +330,9 @@ impl LazyImage {
         })
     }
 
-    /// Reads a range of a layer's tar archive; fewer bytes only at its end. `is_start` records the order of the reads.
+    /// Reads a range of a layer's tar archive. The result is shorter than the range only at the end of the archive.
+    ///
+    /// Set `is_start` while a container starts. The order of the reads is then recorded for later prefetching.
     ///
     /// # Panics
     /// If the image has no such layer.
@@ -348,7 +359,7 @@ impl LazyImage {
         })
     }
 
-    /// Downloads all missing spans, beginning with those that earlier container starts have read. Then checks the
+    /// Downloads all missing spans, beginning with those that containers read during earlier starts. Then checks the
     /// indexes that came from other nodes. Retries until the image needs no network.
     pub fn complete(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
@@ -364,7 +375,7 @@ impl LazyImage {
     async fn try_to_complete(&self) -> Result<(), SpanError> {
         let began = self.node.runtime.clock.monotonic();
         let mut failure = self.fetch(self.recorded_spans().await?, None).await.err();
-        // Nodes that start an image together begin at different spans, and so have something to send to each other.
+        // Begin each seekable layer at a random span, so that nodes that start the same image have spans to exchange.
         let mut random = [0; size_of::<usize>()];
         self.node.runtime.entropy.fill(&mut random);
         let random = usize::from_le_bytes(random);
@@ -393,8 +404,8 @@ impl LazyImage {
         failure.map_or(Ok(()), Err)
     }
 
-    /// The spans that earlier starts have read, taken from the layers in turn. Each is a pair of the layer's position
-    /// and the span's number.
+    /// The spans that containers read during earlier starts, as `(layer position, span number)`. The layers are
+    /// interleaved: the first recorded span of each layer comes before the second span of any layer.
     async fn recorded_spans(&self) -> Result<Vec<(usize, usize)>, SpanError> {
         let layers = self.layers.clone();
         let read = move |disk: &dyn Disk| {
@@ -414,7 +425,8 @@ impl LazyImage {
         self.node.on_disk(read).await
     }
 
-    /// Gets spans into the cache. With `pauses_since`, the download pauses while readers wait for other spans.
+    /// Downloads spans into the cache. If `pauses_since` is set, the download pauses while readers wait for other
+    /// spans. The value is the monotonic time at which the download began.
     async fn fetch(
         &self,
         spans: Vec<(usize, usize)>,
@@ -426,7 +438,7 @@ impl LazyImage {
                 return Ok(());
             }
             // Only the download of a single span takes a permit. The stream of a whole layer cannot pause, and would
-            // keep the permit for long.
+            // hold the permit for too long.
             let _permit = if origin.local.lock().is_none() && layer.index().layout == Layout::Seekable {
                 self.take_turn(pauses_since).await
             } else {
@@ -444,7 +456,8 @@ impl LazyImage {
         stream::iter(spans).map(get).buffer_unordered(DOWNLOADS_MAX).try_collect().await
     }
 
-    /// Waits for a permit to download a span, and with `pauses_since` until readers have been quiet.
+    /// Waits for a permit to download a span. If `pauses_since` is set, also waits until readers have been idle for a
+    /// while, unless they seem to want the whole image.
     async fn take_turn(&self, pauses_since: Option<Duration>) -> Option<SemaphorePermit<'_>> {
         let clock = &self.node.runtime.clock;
         let sum = |count: fn(&Layer) -> u64| self.layers.iter().map(|(layer, _)| count(layer)).sum::<u64>();

@@ -1,8 +1,10 @@
-//! Builds and stores the indexes of the layers in this node's store. They are derived data: written without sync,
+//! Builds and stores the indexes of the layers in this node's blob store. An *index* lists the files of a layer, and
+//! divides the layer into spans that can be read separately. Indexes are derived data: they are written without sync,
 //! checked when read, and deleted with their blob.
 //!
-//! `index/SHARD/DIGEST/` has the [order](crate::order) and the index: the file `index`, `index-KEY` for an encrypted
-//! layer, or an index that was [received](crate::received) from another node.
+//! The directory of a layer is `index/SHARD/DIGEST/`, where `SHARD` is the first two hex digits of the digest. An index
+//! that this node built is in the file `index`, or in `index-KEY` for an encrypted layer. The directory can also hold
+//! an index [received](crate::received) from another node, and the [order](crate::order) in which spans were read.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +23,7 @@ use crate::repository::Repository;
 use crate::secret::Cipher;
 use crate::{Layers, directory_name, found};
 
-/// The bytes that are indexed in one step; enough to make the change of threads cheap.
+/// The number of bytes that are indexed in one step. It is large enough that switching threads costs little.
 const BATCH_BYTES: u64 = 1 << 20;
 
 impl Layers {
@@ -35,7 +37,7 @@ impl Layers {
             .join(key_id.map_or_else(|| "index".to_owned(), |id| format!("index-{id}"))))
     }
 
-    /// The stored index of a blob, unchecked.
+    /// Reads the stored index of a blob without verifying it.
     pub(crate) async fn stored_index(
         &self,
         digest: &Digest,
@@ -45,7 +47,7 @@ impl Layers {
         self.on_disk(move |disk| found(read_index(disk, &path))).await
     }
 
-    /// The index in a file, unless it is missing or damaged.
+    /// Reads the index at `path`; `None` if the file is missing or damaged.
     pub(crate) async fn intact_index(
         &self,
         path: PathBuf,
@@ -69,7 +71,7 @@ impl Layers {
         self.on_disk(move |disk| Ok(paths.iter().any(|path| disk.stat(path).is_ok()))).await
     }
 
-    /// Notes that a reader waits for the index of a layer, until the result is dropped.
+    /// Records that a reader is waiting for the index of a layer. The record lasts until the result is dropped.
     pub(crate) fn note_awaited(&self, digest: &Digest) -> Arc<Digest> {
         let mut awaited = self.awaited.lock();
         let digest = Arc::new(digest.clone());
@@ -78,6 +80,7 @@ impl Layers {
         digest
     }
 
+    /// Counts an index in the metrics. `origin` says whether the index was built or received.
     pub(crate) fn count_index(&self, origin: &'static str) {
         self.indexes.get_or_create(&[("origin", origin)]).inc();
     }
@@ -91,13 +94,14 @@ impl Layers {
         file: &Bytes,
     ) -> Result<(), SpanError> {
         let file = file.clone();
-        // Without disk space, skip the write: the index is built again when it is needed. A stored index lives as long
-        // as its blob.
+        // Without disk space, skip the write: the index is built again when it is needed. The space is requested with
+        // the priority of a push, because a stored index lives as long as its blob.
         let Ok(_allocation) = self.runtime.budget.allocate(Priority::Push, file.len() as u64).await else {
             return Ok(());
         };
         let write = self.on_disk(move |disk| write_derived(disk, &path, &file)).map(drop);
-        // Garbage collection removes the index with the blob, and must not come between check and write.
+        // Write only while the blob is known to be stored. Garbage collection removes the index with the blob, so it
+        // must not delete the blob between that check and the write.
         repository.while_stored(digest, Box::pin(write)).await
     }
 
@@ -112,7 +116,10 @@ impl Layers {
             .await
     }
 
-    /// Reads a whole layer, and returns its index as it is stored. `open` is called again for a second pass.
+    /// Builds the index of a layer, and returns the index in its stored form. `open` opens the layer's blob.
+    ///
+    /// If the spans of the blob cannot be read separately, a second pass calls `open` again and indexes the unpacked
+    /// archive. If the layer cannot be indexed at all, the error is remembered in `refusals`.
     pub(crate) async fn build<F: Future<Output = Result<Blob, SpanError>>>(
         &self,
         digest: &Digest,
@@ -177,8 +184,8 @@ impl Layers {
         }
     }
 
-    /// Gets the index of a layer at low priority, unless it exists. `false` if the repository does not have the layer in this
-    /// node's store.
+    /// Builds or fetches the index of a layer at low priority, unless the index exists. Returns `false` if the
+    /// repository does not have the layer in this node's store.
     pub async fn index_layer(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -189,14 +196,17 @@ impl Layers {
         if self.has_index(&**repository, digest, &cipher).await? {
             return Ok(true);
         }
+        // Only the index of an unencrypted layer may come from another node.
         match cipher.0 {
             None => Ok(self.plain_index(repository, digest, false).await?.is_some()),
             Some(_) => Ok(self.own_index(repository, digest, &cipher).await?.is_some()),
         }
     }
 
-    /// The index of a blob as this node has built it; `None` if the repository does not have the blob in this node's
-    /// store. A missing or damaged index is built, even if the caller gives up.
+    /// The index that this node has built for a blob; `None` if the repository does not have the blob in this node's
+    /// store.
+    ///
+    /// If the index is missing or damaged, it is built. The build continues even if the caller drops the future.
     pub(crate) async fn own_index(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -267,7 +277,7 @@ impl Batch {
     }
 }
 
-/// The next bytes of a blob from `offset`, which must be before its end.
+/// Reads some bytes of a blob, beginning at `offset`. `offset` must be before the end of the blob.
 pub(crate) async fn read_piece(blob: &Blob, offset: u64) -> Result<Bytes, SpanError> {
     let piece = blob.read(offset, READ_BYTES_MAX).await?;
     if piece.is_empty() {

@@ -1,4 +1,12 @@
-//! An open layer: reads spans from memory, the span cache, the store or a source, and verifies each.
+//! An open layer, whose tar archive can be read at any offset.
+//!
+//! The layer's *index* divides it into *spans*, each with a checksum. A span is read from memory, from the span cache
+//! on disk, from the node's blob store, or from a *source* (another node or an upstream registry), and is verified. An
+//! `Origin` gives access to the blob store and the sources.
+//!
+//! The spans of a *seekable* layer can be fetched one by one. Any other layer is *streamed*: it is read from its
+//! beginning and cut into spans. The *order file* records the order in which starting containers read the spans, so
+//! that later starts can prefetch them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,30 +31,31 @@ use crate::{Layers, Shared, order};
 
 /// The delays between attempts to get a span.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// The shorter timeout that applies for a while after a read has timed out, because the kernel repeats a failed read
-/// several times.
+/// After a read has timed out, this short timeout replaces the normal one for a while, because the kernel repeats a
+/// failed read several times.
 const FAILING_TIMEOUT: Duration = Duration::from_secs(1);
-/// After so many failed requests for spans in a row, the whole layer is asked for. A source without ranges may have it.
+/// After this many consecutive failures to fetch a span, the whole layer is streamed instead, because a source that
+/// does not support range requests may still have the layer.
 const FAILURES_MAX: u64 = 6;
-/// The most spans that are fetched ahead of a sequential reader.
+/// The maximum number of spans that are fetched ahead of a sequential reader.
 const READ_AHEAD_MAX: usize = 4;
 
 pub(crate) struct Layer {
     pub(crate) cached: CachedLayer,
     pub(crate) record: Mutex<CacheState>,
-    /// Unique in this process.
+    /// A number that identifies this open layer within the process. It is used in cache keys.
     pub(crate) serial: u64,
     /// How often a reader had to wait for a source.
     pub(crate) misses: AtomicU64,
-    /// Consecutive requests for spans that failed.
+    /// The number of consecutive span requests that have failed.
     failures: AtomicU64,
-    /// Held while the index is checked, so that several mounts do it once.
+    /// Held while the index is checked, so that the check runs only once for several mounts.
     checking: tokio::sync::Mutex<()>,
     pub(crate) cipher: Cipher,
     runtime: Runtime,
     shared: Arc<Shared>,
     read_timeout: Duration,
-    /// The space for the spans that are missing, once the whole layer is needed.
+    /// The disk space that is reserved for the missing spans; `None` until the whole layer is needed.
     pub(crate) allocation: Mutex<Option<Allocation>>,
     /// Whether the index has turned out to be wrong.
     is_rejected: AtomicBool,
@@ -60,9 +69,11 @@ pub(crate) struct Layer {
 
 #[derive(Default)]
 struct ReaderState {
-    /// The span after the last one read. `streak` counts the consecutive spans that were read.
+    /// The span that follows the span that was read last.
     next: usize,
+    /// The number of consecutive reads that each continued with the next span.
     streak: usize,
+    /// The monotonic time until which `FAILING_TIMEOUT` applies.
     failing_until: Duration,
     /// The spans that are in the order file.
     noted: Vec<usize>,
@@ -99,7 +110,8 @@ impl Layer {
         self.is_rejected.load(Ordering::Relaxed)
     }
 
-    /// The bytes of the tar archive from `offset` to the end of their span. `is_start` records the order of reads.
+    /// Reads the tar archive from `offset` to the end of the span that contains `offset`. If `is_start` is set, a
+    /// container is starting, and the span is recorded in the order file.
     pub(crate) async fn read_tar(
         self: &Arc<Self>,
         origin: Option<&Origin>,
@@ -148,6 +160,7 @@ impl Layer {
         Ok(tar)
     }
 
+    /// Prefetches the spans after `span` if the reads are sequential. A longer streak prefetches more spans.
     fn read_ahead(self: &Arc<Self>, origin: &Origin, span: usize) {
         let streak = {
             let mut reader = self.reader.lock();
@@ -176,7 +189,7 @@ impl Layer {
         }
     }
 
-    /// A span from the cache, decrypted and not decompressed.
+    /// Reads a span from the cache. The result is decrypted, but not decompressed.
     pub(crate) async fn read_cached(self: &Arc<Self>, span: usize) -> Result<Option<Bytes>, SpanError> {
         if !self.cached.has(span) {
             return Ok(None);
@@ -185,7 +198,7 @@ impl Layer {
         Ok(self.runtime.blocking("read a span", move || layer.cached.read(span)).await?)
     }
 
-    /// Gets a span for a waiting reader, with retries. Fails after the read timeout without progress.
+    /// Gets a span for a waiting reader, with retries. Fails if there is no progress within the read timeout.
     pub(crate) async fn read_stored(
         self: &Arc<Self>,
         origin: Option<&Origin>,
@@ -226,6 +239,7 @@ impl Layer {
             };
             match timeout(clock, deadline.saturating_sub(now), attempt).await {
                 Ok(Ok(Some(plain))) => return Ok(plain),
+                // The stream has cached the span, or the attempt timed out. The next iteration handles both cases.
                 Ok(Ok(None)) | Err(_) => {}
                 Ok(Err(failed)) => {
                     error = failed;
@@ -235,7 +249,10 @@ impl Layer {
         }
     }
 
-    /// One attempt to get a span into the cache. `None` if it came with the stream of the whole layer.
+    /// Makes one attempt to get a span into the cache, and returns the span's decrypted bytes.
+    ///
+    /// Returns `None` if the stream of the whole layer delivered the span, which must then be read from the cache.
+    /// `is_urgent` says that a reader is waiting.
     pub(crate) async fn get(
         self: &Arc<Self>,
         origin: &Origin,
@@ -243,6 +260,7 @@ impl Layer {
         is_urgent: bool,
     ) -> Result<Option<Bytes>, SpanError> {
         match self.get_from(origin, span, is_urgent).await {
+            // Try again if another repository has the layer.
             Err(_) if origin.relocate(&self.index().digest).await => {
                 self.get_from(origin, span, is_urgent).await
             }
@@ -265,6 +283,7 @@ impl Layer {
                 Err(error) if self.failures.fetch_add(1, Ordering::Relaxed) < FAILURES_MAX => {
                     return Err(error);
                 }
+                // No source sends ranges, or too many requests have failed: fall back to the stream below.
                 Ok(None) | Err(_) => self.failures.store(0, Ordering::Relaxed),
             }
         }
@@ -298,8 +317,8 @@ impl Layer {
                 if let Some(content) = local
                     && let Ok(stored) = read_range(&content, range.clone()).await
                 {
-                    // Do not cache the span for a reader, who finds it in the store again. Only the background download
-                    // of a mount copies it.
+                    // Do not cache the span for a waiting reader, because the next read finds it in the store again.
+                    // Only the background download of a mounted image copies spans from the store to the cache.
                     if let Some(plain) = layer.accept(span, stored, !is_urgent).await? {
                         return Ok(Some(plain));
                     }
@@ -319,7 +338,8 @@ impl Layer {
         })
     }
 
-    /// Verifies the bytes of a span, and caches them if the disk has room.
+    /// Verifies a span and returns its decrypted bytes; `None` if the checksum is wrong. With `should_cache`, also
+    /// caches the span if the disk has room.
     async fn accept(
         self: &Arc<Self>,
         span: usize,
@@ -329,6 +349,7 @@ impl Layer {
         let layer = self.clone();
         let mut allocation = None;
         if self.allocation.lock().is_some() && should_cache {
+            // The layer's allocation already covers this span, so an empty allocation is enough to permit the write.
             allocation = Some(self.runtime.budget.empty_allocation(Priority::Push));
         } else if should_cache {
             allocation = self.runtime.budget.allocate(Priority::Cache, stored.len() as u64).await.ok();
@@ -356,7 +377,8 @@ impl Layer {
         Ok(())
     }
 
-    /// Allocates the space for all missing spans. Readers cannot do without it, so caches give way as for a push.
+    /// Allocates the disk space for all missing spans. Readers depend on this space, so the request has the priority of
+    /// a push, which may evict cached data.
     pub(crate) async fn allocate_rest(&self) -> Result<Allocation, SpanError> {
         let missing = self.index().stored_size().saturating_sub(self.cached.present_bytes());
         if missing == 0 {
@@ -449,7 +471,7 @@ impl Layer {
         origin.layers.reject(self).await
     }
 
-    /// Writes the record, which also notes the time of use.
+    /// Saves `record` in the layer's cache directory. The file's change time also tells when the layer was last used.
     pub(crate) async fn save(self: &Arc<Self>) -> Result<(), SpanError> {
         let layer = self.clone();
         let save = move || {

@@ -1,10 +1,18 @@
 //! Reads any part of a layer without downloading the rest. The index of a layer divides it into spans, which can be
 //! fetched, verified and decompressed one by one.
 //!
-//! `indexes` builds the index of each layer that this node stores, unless `received` gets it from another node. `open`
-//! gets the indexes of all other layers from sources, such as other nodes. An open `layer` fetches spans into its
-//! directory of the span `cache`. An `image` combines open layers, and `parts` answers other nodes. Content comes from
-//! a [`Repository`]; the caller checks permissions and the trust policy.
+//! The main modules are:
+//!
+//! - `indexes`: builds the index of a layer that this node stores.
+//! - `received`: gets such an index from another node instead of building it.
+//! - `open`: opens layers. For a layer that this node does not store, it gets the index from a source, such as another
+//!   node.
+//! - `layer`: reads an open layer, and fetches its spans.
+//! - `cache`: keeps the fetched spans on disk, in one directory for each layer. This is the *span cache*.
+//! - `image`: combines open layers into an image that can be mounted.
+//! - `parts`: answers the requests of other nodes for parts of layers.
+//!
+//! Content comes from a [`Repository`]. The caller must check permissions and the trust policy.
 
 mod cache;
 mod error;
@@ -55,24 +63,27 @@ pub use self::trim::IsReferenced;
 /// The size of the in-memory cache of decompressed spans. The kernel caches what it has read, so this only has to cover
 /// one burst of reads.
 const DECOMPRESSED_BYTES_MAX: u64 = 24 << 20;
-/// The maximum number of file trees that are cached for listings, and of all their inodes (about 200 bytes each).
+/// The maximum number of file trees that are cached for listings.
 const TREES_MAX: usize = 8;
+/// The maximum number of inodes in all cached file trees. Each inode takes about 200 bytes.
 const TREE_INODES_MAX: u64 = 200_000;
-/// Indexes and trees that are built at once. Each keeps a core busy, and takes up to some hundred MiB at the limits.
+/// The maximum number of indexes and file trees that are built concurrently. Each build keeps a core busy, and takes a
+/// few hundred MiB for the largest permitted input.
 const BUILDS_MAX: usize = 2;
-/// Spans that are downloaded at once in the background. On a slow link, a reader's request waits behind them.
+/// The maximum number of concurrent background downloads of spans. On a slow link, a reader waits behind them.
 const DOWNLOADS_MAX: usize = 4;
 /// The maximum number of layers that are remembered as impossible to index.
 const FAILURES_MAX: usize = 10_000;
-/// Layers that stay open after their last use, for the next range or file.
+/// The maximum number of layers that stay open after their last use, so that the next read need not open them again.
 const RECENT_MAX: usize = 64;
 
 /// The section `index` of the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexSettings {
-    /// Whether layers are indexed after a push, a replication or a mirrored pull. `None`: once images are mounted.
+    /// Whether layers are indexed after a push, a replication or a mirrored pull. With `None`, this indexing begins
+    /// when the first image is mounted.
     pub background: Option<bool>,
-    /// The size of the span cache, without the layers of mounted images.
+    /// The maximum size of the span cache. The layers of mounted images do not count.
     pub cache_bytes_max: u64,
     /// How long a read waits for a span.
     pub read_timeout: Duration,
@@ -99,42 +110,53 @@ pub struct Layers {
     settings: IndexSettings,
     /// The open layers, by their directory in the span cache.
     open: Mutex<HashMap<PathBuf, Weak<Layer>>>,
-    /// Directories of mounts whose images are not open yet.
+    /// Cache directories that must not be evicted, because they belong to mounts whose images are not open yet.
     kept: Mutex<Vec<Weak<[PathBuf]>>>,
+    /// Keeps recently used layers open. The key is the layer's cache directory.
     recent: Lru<PathBuf, Arc<Layer>>,
-    /// The layers that are being opened, by directory, [`Repository::reader_id`] and what to do without an index.
+    /// The layers that are being opened. The key consists of the cache directory, the [`Repository::reader_id`], and
+    /// the action to take if the layer has no index.
     opening: SingleFlight<(PathBuf, String, IfUnindexed), Result<Arc<Layer>, SpanError>>,
     /// Taken for writing while a directory of the span cache is created or removed, and for reading while one is opened.
     directories: RwLock<()>,
+    /// The indexes that are being built, by the path of the index file.
     building: SingleFlight<PathBuf, Result<Bytes, SpanError>>,
+    /// The indexes that are being fetched from other nodes.
     receiving: SingleFlight<PathBuf, Option<Bytes>>,
-    /// The layers for whose index a reader waits. All other layers are indexed at low priority.
+    /// The layers whose index a reader is waiting for. All other layers are indexed at low priority.
     awaited: Mutex<Vec<Weak<Digest>>>,
     builds: Semaphore,
     background_builds: Semaphore,
     /// Counts the indexes of stored layers, by whether they were built or received.
     indexes: Family<[(&'static str, &'static str); 1], Counter>,
     downloads: Semaphore,
+    /// Remembered failures. The key is the index path of a layer that cannot be indexed, or the cache directory of a
+    /// layer whose index from another node was wrong.
     refusals: Lru<PathBuf, SpanError>,
+    /// The cached file trees of images. The key lists the serial numbers of the image's open layers.
     trees: Lru<Vec<u64>, Arc<Tree>>,
-    /// Whether the mounts from before the restart have claimed their layers, so that other layers may be removed.
+    /// Whether layers may be evicted from the span cache. After a restart, this is false until the existing mounts have
+    /// marked their layers as in use.
     may_trim: AtomicBool,
     shared: Arc<Shared>,
 }
 
 /// The part of [`Layers`] that each open layer refers to.
 struct Shared {
+    /// Decompressed spans, by the serial number of the open layer and the number of the span.
     decompressed: Lru<(u64, usize), Bytes>,
+    /// Tracks waiting readers, so that background downloads can pause for them.
     pauses: Pauses,
     /// The bytes that were cached since the cache was last trimmed.
     written: AtomicU64,
+    /// The serial number for the next layer that is opened.
     next_serial: AtomicU64,
     /// Bytes of indexes and spans, by where they came from.
     received: Family<[(&'static str, String); 1], Counter>,
 }
 
 impl Layers {
-    /// Uses the data directory `data`.
+    /// Keeps the indexes and the span cache below `data`, the node's data directory.
     #[must_use]
     pub fn new(runtime: Runtime, data: Option<PathBuf>, settings: IndexSettings) -> Self {
         Self {
@@ -189,7 +211,7 @@ impl Layers {
     }
 }
 
-/// The name of a layer's directories.
+/// A layer's digest in the form that is used in directory names: `ALGORITHM-HEX`.
 fn directory_name(digest: &Digest) -> String {
     format!("{}-{}", digest.algorithm(), digest.hex())
 }

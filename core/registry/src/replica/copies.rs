@@ -1,4 +1,5 @@
-//! Copies of images of other swarm nodes: which are worth making, and which can be removed.
+//! Decides which images are worth copying from other nodes of a swarm (a group of nodes that share their images), and
+//! removes local copies that are no longer needed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,18 +20,18 @@ const PAGE: usize = 1_000;
 /// The maximum number of tags that are read to find the signatures of a manifest.
 const TAGS_MAX: usize = 100;
 
-/// The maximum number of indexes and subjects that are followed upwards from a manifest. A manifest with more counts as
-/// kept without a limit.
+/// The maximum number of indexes and subjects that are followed upwards from a manifest. If the chain is longer, the
+/// manifest is treated as having an unlimited lifetime.
 const PARENTS_MAX: usize = 8;
 
-/// The limited lifetime of a manifest that no tag keeps.
+/// The limited lifetime of a manifest that no tag protects from garbage collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lifetime {
-    /// The manifest itself, or the index or subject that keeps it.
+    /// The topmost index or subject that keeps the manifest alive. If there is none, this is the manifest itself.
     pub root: Digest,
     /// When the root was last pushed, copied, untagged or pulled here, in milliseconds since 1970.
     pub used_ms: u64,
-    /// Until when the manifest needs replicas.
+    /// Until when the manifest needs replicas, in milliseconds since 1970.
     pub until_ms: u64,
 }
 
@@ -54,6 +55,7 @@ impl Replicas {
                     };
                     let used_ms =
                         unused.since_ms.max(self.gc.uses.log.last_recorded(view, repository, &root)?);
+                    // `Released` means that a tag or parent was deleted. Equal times mean that nothing used it since.
                     let is_deleted = unused.cause == UnusedCause::Released && used_ms == unused.since_ms;
                     let until_ms = if is_deleted {
                         Some(used_ms)
@@ -67,7 +69,8 @@ impl Replicas {
         Ok(None)
     }
 
-    /// The manifests of a repository whose whole image was not pushed, tagged or pulled here for the time `idle_for`.
+    /// The idle manifests of a repository. A manifest is idle if no part of its image was pushed, tagged or pulled on
+    /// this node within the last `idle_for`.
     pub fn idle_manifests(
         &self,
         repository: &RepositoryName,
@@ -98,8 +101,8 @@ impl Replicas {
         Ok(idle)
     }
 
-    /// Removes manifests of which enough other nodes have copies, and the blobs that only these manifests reference.
-    /// Their tags stay.
+    /// Removes the local copies of `manifests`, and the blobs that only these manifests reference. The tags stay.
+    /// Enough other nodes must have copies of the manifests.
     pub fn drop_copies<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -119,7 +122,8 @@ impl Replicas {
         })
     }
 
-    /// Removes blobs of which enough other nodes have copies, but not the manifests that reference them.
+    /// Removes the local copies of `blobs`. The manifests that reference them stay. Enough other nodes must have copies
+    /// of the blobs.
     pub fn drop_blob_copies<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -139,7 +143,8 @@ impl Replicas {
     }
 }
 
-/// The indexes, platforms, subject and signatures of a manifest.
+/// The digests that are related to a manifest: the indexes that list it, the content that it references, its subject,
+/// its referrers and its signatures.
 fn related(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Digest>, Error> {
     let facts = view.facts(repository, digest)?.unwrap_or_default();
     let mut related = view.referencing(repository, digest, PAGE)?;

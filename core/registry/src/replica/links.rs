@@ -1,7 +1,10 @@
-//! Finds and deletes the blobs in a swarm that no manifest references. Such blobs are not replicated, so members ask
-//! each other for their *links*, the records that a repository has a blob.
+//! Finds and deletes unreferenced blobs in a swarm, a group of nodes (*members*) that share their images.
 //!
-//! The deletion of such a blob is a tombstone for its digest, as for a manifest. Earlier releases pass it on.
+//! A *link* is the record that a repository has a blob. Blobs that no manifest references are not replicated, so a
+//! member has to ask the other members for their links to such a blob.
+//!
+//! The deletion of such a blob is recorded as a tombstone for its digest, just like the deletion of a manifest. Members
+//! that run earlier releases forward these tombstones too.
 
 use dockless_local::{BlobLink, Error};
 use dockless_meta::{Command, NameChange, UnusedCause, View};
@@ -11,6 +14,7 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use crate::replica::Replicas;
 
 impl Replicas {
+    /// This node's link from a repository to a blob; `None` if the repository does not have the blob.
     pub(crate) fn link(
         &self,
         view: &View,
@@ -19,17 +23,19 @@ impl Replicas {
     ) -> Result<Option<BlobLink>, Error> {
         let Some(size) = view.blob(repository, digest)? else { return Ok(None) };
         let unused = view.unused_since(ReferenceKind::Blob, repository, digest)?;
+        // The time is 0 if no push is recorded.
         let pushed_ms =
             unused.filter(|unused| unused.cause == UnusedCause::Pushed).map_or(0, |unused| unused.since_ms);
         Ok(Some(BlobLink {
             repository: repository.clone(),
             size,
             referenced_by: view.referenced_by(repository, digest)?,
+            // `wanted` records when an unfinished push last relied on the blob.
             used_ms: pushed_ms.max(self.gc.wanted.last(repository, digest)),
         }))
     }
 
-    /// The links of a blob on other members that respond.
+    /// Asks the other members for their links to a blob. Members that do not respond are left out.
     pub(crate) async fn links_elsewhere(
         &self,
         digest: &Digest,
@@ -39,9 +45,11 @@ impl Replicas {
         names.links(digest, repository).await
     }
 
-    /// Removes the blobs that merged tombstones name, unless they are referenced or were pushed again since.
+    /// Applies the tombstones among `merged`, the changes from other members: unlinks each deleted blob, unless it is
+    /// referenced or was pushed again after the deletion.
     pub(crate) async fn unlink_deleted(&self, merged: &[NameChange]) -> Result<(), Error> {
         for NameChange { repository, name, target, stamp, .. } in merged {
+            // A change without a target is a tombstone.
             let (Reference::Digest(digest), None) = (name, target) else { continue };
             let link = self.link(&self.local.view()?, repository, digest)?;
             if link.is_some_and(|link| link.referenced_by.is_none() && link.used_ms < stamp.time_ms) {

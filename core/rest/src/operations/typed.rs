@@ -1,4 +1,4 @@
-//! Operations as types, and the macro that declares them.
+//! Gives each operation of the REST API its own Rust type, and defines the macro that declares the operations.
 
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
@@ -56,24 +56,26 @@ impl<O> Display for Request<O> {
     }
 }
 
-/// Declares `Name(parts of the path) = Method "path", requirement; [query] Body => Answer;`.
+/// Generates the enum `Operation`, and one type for each operation, from a table.
+///
+/// Each entry has the form `Name(path placeholders) = Method "path", requirement; [query] Body => Answer;`.
 macro_rules! operations {
     ($(
         $(#[doc = $summary:literal])+
         $name:ident($($part:ident),*) = $method:ident $path:literal, $requires:expr;
         $([$($query:expr),* $(,)?])? $body:path => $answer:path;
     )*) => {
-        /// An operation. Each also has a type of its name, which is [`Typed`].
+        /// An operation. For each variant, there is also a type of the same name that implements [`Typed`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Operation {
             $($(#[doc = $summary])+ $name,)*
         }
 
         impl Operation {
-            /// All of them.
+            /// All operations, in the order of the table.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// Its path, permission and types.
+            /// The path, permission and types of the operation.
             #[must_use]
             pub fn declaration(self) -> &'static $crate::declaration::Declaration {
                 use $crate::declaration::{Declaration, Described, Method};
@@ -95,7 +97,7 @@ macro_rules! operations {
             pub enum $name {}
 
             impl $name {
-                /// The path of a request.
+                /// Builds a request for this operation by filling in the placeholders of its path.
                 #[must_use]
                 pub fn at($($part: impl std::fmt::Display),*) -> Request<Self> {
                     Request::new(format!($path $(, $part = typed::percent_encode(&$part))*))
