@@ -31,7 +31,7 @@ impl AccountStore for LedgerAccounts {
     }
 
     async fn catch_up(&self) -> Result<bool, RowError> {
-        // Submitting an empty change brings the copy of a replicated ledger up to date.
+        // If the ledger is replicated, submit an empty change, because that brings this node's replica up to date.
         Ok(self.0.is_replicated() && self.change(Vec::new()).await?)
     }
 
@@ -40,6 +40,7 @@ impl AccountStore for LedgerAccounts {
         let command = Command::ChangeAccounts { changes: changes.into_iter().map(change).collect() };
         match self.0.submit(command).await.map_err(RowError::store)?.outcome {
             Ok(_) => Ok(true),
+            // A row no longer has the value `before` that the caller expected, so nothing was changed.
             Err(Rejection::AccountChanged { .. }) => Ok(false),
             Err(rejection) => Err(RowError::store(rejection)),
         }

@@ -1,8 +1,10 @@
-//! Sets tags with the times of their earlier pushes, so that retention keeps the same images as before.
+//! Sets tags with their original push times, as a restore or a rename needs. Retention rules, which go by push time,
+//! then keep the same images as before.
 //!
-//! In a swarm, the time of a tag is also its stamp, which orders the changes of that tag. A tag whose old time is not
-//! later than its deletion therefore counts as pushed just after the deletion. Such tags keep their order if they are
-//! set oldest first.
+//! In a swarm (a group of nodes that exchange changes), the push time is also the tag's *stamp*: the change with the
+//! latest stamp wins. A deleted tag therefore needs a time after its deletion. If the original push time is not late
+//! enough, the tag is postponed to just after the deletion. Postponed tags keep their order if the caller sets the
+//! oldest first.
 
 use dockless_fetch::RequestContext;
 use dockless_local::{Error, Manifest};
@@ -15,7 +17,7 @@ use crate::push::{Pusher, PutRequest};
 pub(crate) struct DatedTags<'a> {
     pusher: &'a Pusher,
     context: &'a RequestContext,
-    /// The latest time that a tag was given in order to be later than its deletion.
+    /// The time that the last postponed tag was given; 0 if no tag was postponed yet.
     postponed_ms: u64,
 }
 
@@ -24,14 +26,16 @@ impl<'a> DatedTags<'a> {
         Self { pusher, context, postponed_ms: 0 }
     }
 
-    /// The image of a tag, after the other members were asked.
+    /// Fetches the latest change of a tag from the other nodes, and returns the image that the tag points to.
     pub(crate) async fn current(&self, tag: &Tag) -> Result<Option<Digest>, Error> {
         let repository = &self.context.repository;
         self.pusher.fetcher.names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
         Ok(self.pusher.local.view()?.tag(repository, tag)?)
     }
 
-    /// Pushes a manifest with a tag. [`Error::TagChanged`] if the tag points to neither this manifest nor `replaced`.
+    /// Pushes a manifest with a tag. `pushed_ms` defaults to now.
+    ///
+    /// Fails with [`Error::TagChanged`] if the tag exists and points to neither this manifest nor `replaced`.
     pub(crate) async fn set(
         &mut self,
         manifest: Manifest,
@@ -60,7 +64,7 @@ impl<'a> DatedTags<'a> {
         self.pusher.put_manifest_at(self.context, request, Some(time_ms)).await.map(drop)
     }
 
-    /// The time of the last change of a tag in a swarm.
+    /// The time of the last change of a tag, including a deletion. `None` if no change is known, or outside a swarm.
     fn stamp_of(&self, tag: &Tag) -> Result<Option<u64>, Error> {
         let view = self.pusher.local.view()?;
         if view.member()?.is_none() {

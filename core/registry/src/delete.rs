@@ -1,4 +1,8 @@
 //! Deletes tags, manifests with their tags, and blobs that no manifest of the repository references.
+//!
+//! A *swarm* is a group of nodes (*members*) that each keep their own metadata and exchange changes. A deletion reaches
+//! the other members as a *tombstone*: a change without a target. A *source* is another place that has content: an
+//! upstream registry, a container engine or another node. A *link* records that a repository has a blob.
 
 mod repository;
 
@@ -35,8 +39,8 @@ pub struct Deleter {
 impl Deleter {
     /// Deletes a tag, or a manifest with the tags that point to it.
     ///
-    /// [`Error::TagChanged`] if the condition `only_if` is not met. [`Error::HeldElsewhere`] if only a source has it,
-    /// because content of sources cannot be deleted from here.
+    /// Fails with [`Error::TagChanged`] if the condition `only_if` is not met. Fails with [`Error::HeldElsewhere`] if
+    /// only a source has the tag or manifest, because the content of sources cannot be deleted from here.
     pub fn delete<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -46,7 +50,7 @@ impl Deleter {
         Box::pin(async move {
             let deleted = match reference {
                 Reference::Tag(tag) => self.delete_tag_if(&context.repository, tag, only_if).await,
-                // The content of a digest never changes, so the condition can be checked before the command.
+                // The content of a digest never changes, so the condition can be checked here, without a race.
                 Reference::Digest(digest)
                     if only_if.as_ref().is_some_and(|condition| !condition.holds(Some(digest))) =>
                 {
@@ -54,8 +58,9 @@ impl Deleter {
                     Err(if exists { Error::TagChanged } else { Error::ManifestUnknown })
                 }
                 Reference::Digest(digest) => match self.delete_manifest(&context.repository, digest).await {
-                    // Another member may have the manifest. Fetch it first: all nodes learn of a deletion only if this
-                    // node has a copy to delete.
+                    // If this node exchanges changes with others (`names` is set), another member may have the
+                    // manifest. Fetch the manifest first, because the other nodes learn of a deletion only if this node
+                    // has a copy to delete.
                     Err(Error::ManifestUnknown) if self.fetcher.names.0.is_some() => {
                         match self.fetcher.manifest_elsewhere(context, reference).await {
                             Ok((_, source)) if self.fetcher.sources.is_member(source) => {
@@ -120,7 +125,7 @@ impl Deleter {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.local.writable()?;
-            // Other nodes may have set tags that point to it.
+            // Fetch the latest changes first, because other nodes may have set tags that point to the manifest.
             self.fetcher.names.refresh_list(repository).await?;
             self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
             let tags = self.local.view()?.tags_of(repository, digest, NAMED_TAGS_MAX)?;
@@ -140,6 +145,7 @@ impl Deleter {
             } else {
                 self.local.submit(command).await??;
             }
+            // Record the deleted tags for the audit event.
             Actor::note_deleted(&tags);
             self.local.statistics.delete(Content::Manifest);
             self.fetcher.names.deleted(repository).await;
@@ -165,7 +171,8 @@ impl Deleter {
         Ok(images)
     }
 
-    /// On a swarm member, fetches the indexes of immutable tags, because they protect their platforms from deletion.
+    /// On a swarm member, fetches the manifests that immutable tags point to. An index among them protects the platform
+    /// manifests that it lists from deletion.
     async fn fetch_immutable_images(&self, repository: &RepositoryName) -> Result<(), Error> {
         if self.local.view()?.member()?.is_none() {
             return Ok(());
@@ -212,7 +219,7 @@ impl Deleter {
 }
 
 impl Deleter {
-    /// Deletes a blob from a repository on all members, unless a manifest on one of them references it.
+    /// Deletes a blob from a repository on all members, unless a manifest on any member references the blob.
     pub(crate) async fn delete_blob_everywhere(
         &self,
         Member { node, accounts }: Member,
@@ -228,7 +235,8 @@ impl Deleter {
         self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
         let parents: BTreeSet<_> = links.iter().filter_map(|link| link.referenced_by.clone()).collect();
         if !parents.is_empty() {
-            // Refresh the referencing manifests: this node may know of their deletion, but not of a later push.
+            // Fetch the latest changes of the manifests that reference the blob. This node may know that such a
+            // manifest was deleted, but not that it was pushed again later.
             let names: Vec<_> = parents.iter().cloned().map(Reference::Digest).collect();
             self.fetcher.names.refresh(repository, Some(&names)).await;
         }
@@ -241,7 +249,8 @@ impl Deleter {
             }
         }
         let known = view.change(repository, &name)?;
-        // The same bytes may be a manifest too, which the tombstone would delete.
+        // The same digest may also belong to a manifest. In that case no tombstone is written, because the tombstone
+        // would delete the manifest too.
         let is_manifest = known.as_ref().is_some_and(|known| known.target.is_some())
             || view.manifest_head(repository, digest)?.is_some();
         drop(view);
@@ -250,7 +259,7 @@ impl Deleter {
             unlinked => unlinked?,
         }
         if !is_manifest {
-            // The tombstone must be later than every use of the blob and its last known change.
+            // The tombstone must be later than every use of the blob and later than the blob's last known change.
             let earlier = links.iter().map(|link| link.used_ms).chain(known.map(|known| known.stamp.time_ms));
             let time_ms = earlier
                 .map(|at_ms| at_ms.saturating_add(1))

@@ -1,8 +1,9 @@
 //! The recycle bin of the whole registry: lists deleted images, restores them, and purges them.
 //!
-//! Each ledger (a node's metadata store) has its own bin ([`LocalBin`]). In a swarm, the member that accepted a
-//! deletion has the deleted tags, and the members that stored the images have the manifests and layers, so all members
-//! are asked. The members of a cluster have the same entries, but each has its own files.
+//! Each ledger (a node's metadata store) has its own bin ([`LocalBin`]). In a *swarm*, every member has its own ledger.
+//! The deleted tags are on the member that accepted the deletion, while the manifests and layers are on the members
+//! that stored the images. All members are therefore asked. In a *cluster*, the members replicate one ledger, so they
+//! have the same bin entries, but each member has its own files.
 
 mod entries;
 mod members;
@@ -31,7 +32,8 @@ use crate::retention::RetentionRules;
 /// The number of repositories whose tag and manifest changes are fetched from other members concurrently.
 const REFRESHED_AT_ONCE: usize = 16;
 
-/// A tag or an untagged image that was deleted. Its platforms and signatures belong to it.
+/// A tag or an untagged image that was deleted. The image's platform manifests and signatures are not listed
+/// separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedImage {
     /// The repository from which the image was deleted.
@@ -44,7 +46,7 @@ pub struct DeletedImage {
     pub pushed_ms: Option<u64>,
     /// When the image was deleted. All images of one deletion have the same time.
     pub deleted_ms: u64,
-    /// When garbage collection removes it from the bin.
+    /// When garbage collection removes the image from the bin.
     pub until_ms: u64,
 }
 
@@ -125,9 +127,10 @@ impl Bin {
             .await
     }
 
-    /// Removes a deleted image from all members for good; without a `reference`, all of the repository.
+    /// Removes a deleted image from all members for good. Without a `reference`, removes all deleted images of the
+    /// repository.
     ///
-    /// [`Error::ManifestUnknown`] if the bin has no such image.
+    /// Fails with [`Error::ManifestUnknown`] if the bin has no such image.
     pub fn purge<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -151,10 +154,13 @@ impl Bin {
             let deleted_ms = images.iter().map(|image| image.deleted_ms).max().unwrap_or(0);
             let mut purged = Purged { images, bytes: 0, kept: BTreeSet::new(), missing: Vec::new() };
             let mut parts = BTreeSet::new();
-            // A member that has pulled only a part of an image learns in the second round what belongs to it.
+            // Purge in two rounds. The first round collects the manifests and blobs (`parts`) of the images from all
+            // members. The second round sends that list, because a member that has pulled only some of an image cannot
+            // tell by itself what belongs to the image.
             for _ in 0..2 {
                 let (answers, missing) =
                     self.members.purge(repository, digests.as_ref(), &parts, deleted_ms).await?;
+                // In the second round, the new answers replace what the first round reported as kept.
                 if !parts.is_empty() {
                     purged.kept.retain(|digest| !parts.contains(digest));
                 }
@@ -197,6 +203,7 @@ impl Bin {
         // Mirrored repositories are left out: a mirror deletes only cached copies.
         repositories.retain(|name| is_visible(name) && !self.fetcher.sources.is_mirrored(name));
         all.retain(|entry| repositories.contains(&entry.repository));
+        // Fetch the latest tag and manifest changes, so that `is_restored` sees restores on other members.
         let refreshing = repositories.iter().map(|name| self.fetcher.names.refresh(name, None).boxed());
         stream::iter(Vec::from_iter(refreshing)).buffer_unordered(REFRESHED_AT_ONCE).count().await;
         restore_times(&mut all);
@@ -211,7 +218,8 @@ impl Bin {
     }
 }
 
-/// Whether the registry has a deleted tag or manifest again. A member keeps its entry until it learns of that.
+/// Whether the deleted tag or manifest of an entry exists again. A member keeps the entry until it learns of the
+/// restore.
 fn is_restored(view: &View, BinEntry { repository, digest, content, .. }: &BinEntry) -> Result<bool, Error> {
     Ok(match content {
         BinContent::Tag { tag, .. } => view.tag(repository, tag)?.as_ref() == Some(digest),

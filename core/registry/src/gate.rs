@@ -2,6 +2,10 @@
 //!
 //! Every method checks the caller's permission for the repository that it reads, and then applies the trust policy. The
 //! node's own work uses an [`InternalRegistry`](crate::InternalRegistry) instead.
+//!
+//! The *trust policy* is a set of rules that refuse images, for example unsigned ones. A *source* is another place that
+//! has content: an upstream registry, a container engine or another node. *Members* are the nodes of a swarm or
+//! cluster.
 
 mod copy;
 mod currency;
@@ -35,10 +39,10 @@ pub use self::rename::Renamed;
 
 static OWNER: LazyLock<Caller> = LazyLock::new(Caller::administrator);
 
-/// The content of a registry, as far as one caller may read it.
+/// Gives one caller access to the registry content that this caller may read.
 ///
-/// Its methods return [`Error::Denied`] without the permission or if the trust policy refuses, and
-/// [`Error::Unavailable`] if the content or its signature is not on this node and a source does not answer.
+/// The methods return [`Error::Denied`] if the caller lacks the permission, or if the trust policy refuses the content.
+/// They return [`Error::Unavailable`] if the content or its signature is not on this node and a source does not answer.
 #[derive(Clone, Copy)]
 pub struct Gate<'a> {
     pub(crate) registry: &'a Registry,
@@ -46,7 +50,7 @@ pub struct Gate<'a> {
     /// The permission that reading needs.
     permission: Action,
     purpose: Purpose,
-    /// The manifest that is served in place of the tag's current one.
+    /// The manifest that is served instead of the one that the requested tag points to.
     stand_in: Option<&'a Digest>,
     /// The only repository that this gate reads, if the name in the request has been resolved already.
     resolved: Option<&'a RepositoryName>,
@@ -74,13 +78,13 @@ enum Part {
     Layer,
 }
 
-/// The registry as other members of a swarm or cluster read it, from
+/// The registry as other members of a swarm or cluster read it. Created by
 /// [`InternalRegistry::for_members`](crate::InternalRegistry::for_members).
 #[derive(Clone, Debug)]
 pub struct MemberRegistry(pub(crate) Registry);
 
 impl MemberRegistry {
-    /// The registry, which asks no other member for content.
+    /// The underlying registry. It never asks another member for content.
     #[must_use]
     pub fn registry(&self) -> &Registry {
         &self.0
@@ -122,31 +126,35 @@ impl<'a> Gate<'a> {
         Self { permission, ..self }
     }
 
-    /// A gate for reports, which also describe refused images. It gives their manifests and configs, but no layers.
+    /// A gate for reports, which also describe refused images. It serves the manifests and configs of refused images,
+    /// but not their layers.
     #[must_use]
     pub fn for_report(self) -> Self {
         self.with_purpose(Purpose::Report)
     }
 
-    /// A gate for objects and AppC keyrings, which are not images: the trust policy does not apply in their
-    /// repositories.
+    /// A gate for data that is not an image: S3 objects and AppC keyrings. The trust policy does not apply in the
+    /// repositories that store such data.
     #[must_use]
     pub fn for_data(self) -> Self {
         self.with_purpose(Purpose::Data)
     }
 
-    /// A gate for tools that handle images before they are signed. Has an effect only where the caller may push.
+    /// A gate for tools that handle images before they are signed. It exempts `parts` from the trust policy, but only
+    /// in repositories to which the caller may push.
     #[must_use]
     pub fn for_read_back(self, parts: ReadBack) -> Self {
         self.with_purpose(Purpose::ReadBack(parts))
     }
 
-    /// A gate that serves a tag's previous image, `stand_in`. The trust policy checks that image under the tag.
+    /// A gate that serves a tag's previous image, `stand_in`. The trust policy checks that image as if the tag still
+    /// pointed to it.
     #[must_use]
     pub fn with_stand_in(self, stand_in: Option<&'a Digest>) -> Self {
         Self { stand_in, ..self }
     }
 
+    /// Changes the purpose, except that a gate for replication always keeps its purpose.
     fn with_purpose(self, purpose: Purpose) -> Self {
         if self.is_for_member() { self } else { Self { purpose, ..self } }
     }
@@ -202,10 +210,12 @@ impl<'a> Gate<'a> {
             let found = registry.fetcher.find_head(context, stand_in.as_ref().unwrap_or(reference)).await;
             let head = registry.fetcher.unless_unreachable(repository, Some(reference), found).await?;
             self.admit_for_client(context, reference, &head.digest, client).await?;
-            // An engine that has the image already pulls it with one HEAD request.
+            // Count the request as a use, because an engine that already has the image pulls it with only a HEAD
+            // request.
             if self.is_use_by(client) {
                 registry.views.reader.note_use(repository, reference, &head.digest).await;
             }
+            // Remember the tag for the list of pulls, because many clients go on to pull by digest.
             if let Reference::Tag(tag) = reference {
                 registry.views.pulls.lookups.insert((repository.clone(), head.digest.clone()), tag.clone());
             }
@@ -279,7 +289,7 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// The GPG signatures of a manifest, also of one that is refused.
+    /// The GPG signatures of a manifest, even if the trust policy refuses the manifest.
     pub fn gpg_signatures(
         self,
         context: &'a RequestContext,
@@ -291,7 +301,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Stores the manifest of an object or keyring. After [`Gate::for_data`], it need not be encrypted.
+    /// Stores the manifest of an S3 object or AppC keyring. If the gate came from [`Gate::for_data`], rules that
+    /// require encryption do not apply.
     pub fn put_record(
         self,
         context: &'a RequestContext,
@@ -304,8 +315,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Checks that the caller may read the manifest `digest`, which it named as `reference`. Returns the warning of a
-    /// rule that only warns.
+    /// Checks that the caller may read the manifest `digest`, which it named as `reference`. Returns a warning if the
+    /// manifest violates a rule that is not enforced.
     pub fn admit_manifest(
         self,
         context: &'a RequestContext,
@@ -326,13 +337,13 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let Some(refusal) = self.blob_refusal(context, digest).await? else { return Ok(()) };
-            // A blob that does not exist is unknown, not refused.
+            // Look the blob up first, so that a blob that does not exist is reported as unknown rather than refused.
             self.registry.views.reader.blob_size(context, digest).await?;
             Err(self.registry.policy.refuse(&refusal))
         })
     }
 
-    /// Applies the trust policy to a manifest. The permission has been checked.
+    /// Applies the trust policy to a manifest. The permission must have been checked already.
     async fn admit_for_client(
         self,
         context: &RequestContext,
@@ -376,7 +387,7 @@ impl<'a> Gate<'a> {
         Ok(None)
     }
 
-    /// The rules of the trust policy that apply when this gate reads such a part of an image.
+    /// The rules of the trust policy that apply when this gate reads the given part of an image.
     fn rules(self, repository: &RepositoryName, part: Part) -> Vec<Arc<PolicyRule>> {
         let is_exempt = match self.purpose {
             Purpose::Pull => false,
@@ -401,7 +412,9 @@ impl<'a> Gate<'a> {
 
     fn require(self, repository: &RepositoryName, action: Action) -> Result<(), Error> {
         self.require_resolved(repository)?;
-        // A token names a mirrored repository as the client wrote it, such as `library/alpine`.
+        // A token names a mirrored repository as the client wrote it, such as `library/alpine`, and so may not cover
+        // the resolved name. For a mirrored repository, therefore check the user's permissions regardless of the
+        // token's scopes.
         let is_under_other_name = || {
             !self.caller.is_expired()
                 && self.registry.is_mirrored_by_any(repository)

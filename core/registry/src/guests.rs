@@ -1,5 +1,7 @@
-//! The messages between guests and members, and the status of a guest. A guest is a node that pulls through the members
-//! of a swarm without being one.
+//! The messages between guests and members, and the status of a guest.
+//!
+//! A *swarm* is a group of nodes, its *members*, that form one registry. A *guest* is a node that pulls through the
+//! members without being a member itself.
 
 use std::net::SocketAddr;
 
@@ -9,7 +11,8 @@ use serde::{Deserialize, Serialize};
 /// The path to which a guest posts its [`Greeting`].
 pub const GREETING_PATH: &str = "/guest/v1/greeting";
 
-/// The header in which a member sends a guest the permit for a blob that its client may read.
+/// The response header in which a member sends a *permit* to a guest. The permit shows that the guest's client may read
+/// a blob.
 pub const PERMIT_HEADER: &str = "dockless-permit";
 
 /// What a guest regularly tells each member.
@@ -24,7 +27,7 @@ pub struct Greeting {
 pub struct Welcome {
     /// The member that responds.
     pub own: KnownMember,
-    /// The other members that have the same users.
+    /// The other members that have the same user accounts as the responding member.
     pub members: Vec<KnownMember>,
     /// Some other guests.
     pub guests: Vec<KnownGuest>,

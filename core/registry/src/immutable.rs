@@ -1,9 +1,13 @@
 //! Enforces immutable tags in a swarm, where the latest change of a tag or manifest would otherwise win.
 //!
-//! A member that has an immutability rule for a tag does not merge a change that moves or deletes the tag. It restores
-//! the tag with a newer change instead, which members without the rule and earlier releases merge like any other.
-//! [`decision`] says which of two changes wins, [`conflicts`] records the result, and [`rule_ages`] helps to recognise
-//! changes that are older than a rule.
+//! A member that has an immutability rule for a tag does not merge a change that moves or deletes the tag. Instead, the
+//! member writes a newer change that sets the tag back (a *restoration*). Members that lack the rule or run an earlier
+//! release merge the restoration like any other change. [`decision`] says which of two changes wins, [`conflicts`]
+//! records the result, and [`rule_ages`] helps to recognise changes that are older than a rule.
+//!
+//! A *swarm* is a group of nodes (*members*) that each keep their own metadata and exchange changes. The changes are
+//! ordered by their *stamps* (a time and a node id). Storage members keep replicas of content, whereas caches do not.
+//! The *ledger* is the node's metadata store.
 
 pub(crate) mod conflicts;
 mod decision;
@@ -26,10 +30,11 @@ use self::rule_ages::RuleAges;
 use crate::internal::InternalRegistry;
 use crate::registry::Registry;
 
-/// The number of tags of a deleted manifest that are searched for an immutable one.
+/// The maximum number of tags that are examined to find out whether a deleted manifest has an immutable tag.
 const TAGS_MAX: usize = 10_000;
 
-/// What a storage member with the rule adds to the change of an immutable tag that it sends.
+/// Extra information about the change of an immutable tag. A storage member attaches it when it sends the change,
+/// provided that the member has an immutability rule for the tag.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attestation {
     /// When the image was pushed to the tag. For a change that restores the tag, this is earlier than the change.
@@ -61,7 +66,8 @@ pub struct TagGuard {
     registry: InternalRegistry,
     is_cache: bool,
     rules: tokio::sync::Mutex<RuleAges>,
-    /// Repositories with restored tags. The ledger has no event for a tag that keeps its image.
+    /// The repositories in which tags were restored. They are tracked here because the ledger emits no event for a tag
+    /// that keeps its image.
     restored: Mutex<BTreeSet<RepositoryName>>,
 }
 
@@ -72,18 +78,20 @@ struct Plan {
     conflicts: BTreeMap<Tag, TagConflict>,
 }
 
-/// Decides the changes of one repository, each as if those before it were merged.
+/// Decides which changes of one repository to merge. Each decision assumes that the earlier changes of the plan have
+/// been merged.
 struct Planner<'a> {
     guard: &'a TagGuard,
     view: View,
     member: Member,
     rules: &'a RuleAges,
     repository: &'a RepositoryName,
+    /// The states that immutable tags will have after the changes planned so far.
     tags: BTreeMap<Tag, TagState>,
     plan: Plan,
 }
 
-/// An immutable tag that prevents the deletion of a manifest, with its image and when that was pushed.
+/// An immutable tag that prevents the deletion of a manifest, with the tag's image and push time.
 struct ProtectingTag {
     tag: Tag,
     image: Digest,
@@ -91,7 +99,7 @@ struct ProtectingTag {
 }
 
 impl TagGuard {
-    /// Creates the guard of a member, and loads the ages of its rules.
+    /// Creates the guard of a member, and loads since when the member has had each rule.
     pub fn new(registry: InternalRegistry, is_cache: bool) -> Result<Arc<Self>, Error> {
         let rules = RuleAges::load(&registry.views.stored.view()?, registry.local.runtime.clock.unix_ms())?;
         Ok(Arc::new(Self { registry, is_cache, rules: rules.into(), restored: Mutex::default() }))
@@ -127,8 +135,8 @@ impl TagGuard {
             let work = async move {
                 let _changing = guard.registry.local.lock_repository(&repository).await;
                 let Plan { changes, conflicts } = guard.plan(&repository, &rules, &received)?;
-                // Store the conflicts first: without the push time in its record, a restored tag would lose against a
-                // later push.
+                // Store the conflicts first, because they record the original push times. Without that time, a restored
+                // tag would lose against a later push.
                 for conflict in conflicts.values() {
                     conflict.store(&guard.registry).await?;
                 }
@@ -173,7 +181,7 @@ impl TagGuard {
         Ok(planner.plan)
     }
 
-    /// What this node adds to a change that it sends; `None` unless it is a storage member with a rule for the tag.
+    /// The attestation to send with a change; `None` unless this node is a storage member with a rule for the tag.
     #[must_use]
     pub fn attest(&self, change: &NameChange) -> Option<Attestation> {
         let Reference::Tag(tag) = &change.name else { return None };
@@ -216,6 +224,8 @@ impl Planner<'_> {
         };
         let pushed_ms = match (&change.target, TagConflict::find(&self.view, self.repository, tag)?) {
             (Some(target), Some(conflict)) if conflict.kept == *target => conflict.pushed_ms,
+            // A stamp with the time 0 means that the time is unknown, so use the time at which this node set the tag.
+            // The result is at least 1, so that it does not mean "unknown" again.
             (Some(target), _) if change.stamp.time_ms == 0 => {
                 self.view.tagged_since(self.repository, tag, target)?.unwrap_or(0).max(1)
             }
@@ -242,6 +252,8 @@ impl Planner<'_> {
             Decision::Merge => (received.change.clone(), received.stamp.time_ms),
             Decision::Conflict { kept, pushed_ms, rejected, restored_ms } => {
                 self.note_conflict(tag, &kept, pushed_ms, rejected)?;
+                // Write a restoration if the decision asks for one. Otherwise merge the received change, unless the
+                // known change is at least as new; then only the push time is updated.
                 match (restored_ms, known) {
                     (Some(time_ms), _) => (self.restoration(&received.name, kept, time_ms), pushed_ms),
                     (None, Some(known)) if known.stamp >= received.stamp => {
@@ -265,6 +277,7 @@ impl Planner<'_> {
         let protecting = if received.target.is_none() { self.protecting_tag(digest)? } else { None };
         match protecting {
             None => self.plan.changes.push(received.clone()),
+            // A cache ignores the deletion of a protected manifest, and leaves the restoration to storage members.
             Some(_) if self.guard.is_cache => {}
             Some(ProtectingTag { tag, image, pushed_ms }) => {
                 self.note_conflict(&tag, &image, pushed_ms, None)?;
@@ -276,7 +289,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Finds an immutable tag that needs a manifest.
+    /// Finds an immutable tag that points to the manifest, or to an index that lists the manifest.
     fn protecting_tag(&self, digest: &Digest) -> Result<Option<ProtectingTag>, Error> {
         for image in with_its_indexes(&self.view, self.repository, digest)? {
             let stored = self.view.tags_of(self.repository, &image, TAGS_MAX)?;
@@ -326,7 +339,7 @@ impl Planner<'_> {
     }
 }
 
-/// The value of a row, with the version of its format.
+/// The value of a ledger row, with the version of its format.
 #[derive(Serialize, Deserialize)]
 struct Versioned<T> {
     version: u32,
@@ -343,7 +356,8 @@ fn decode<T: serde::de::DeserializeOwned>(text: &str) -> Option<T> {
     serde_json::from_str::<Versioned<T>>(text).ok().filter(|row| row.version == 1).map(|row| row.value)
 }
 
-/// Stores a row that stays on this node. The caller holds a lock for it.
+/// Stores a ledger row that is not sent to other members. The caller must hold a lock that prevents concurrent writes
+/// of the row.
 async fn write_row(registry: &Registry, key: String, value: &(impl Serialize + Sync)) -> Result<(), Error> {
     let before = read_row(&registry.local.view()?, &key)?;
     let after = serde_json::to_string(&Versioned { version: 1, value }).expect("rows always serialise");

@@ -1,4 +1,7 @@
 //! The type [`InternalRegistry`]: content without permissions and trust policy, for the node's own work.
+//!
+//! A *source* is another place that has content: an upstream registry, a container engine or another node. *Members*
+//! are the nodes of a swarm or cluster.
 
 mod import;
 pub(crate) mod joining;
@@ -23,7 +26,7 @@ use crate::registry::{Parts, Registry};
 /// The registry for replication, scans and volumes, which handle images before they are signed. Content that is read
 /// through it must never be sent to a client.
 ///
-/// Only the code that creates the registry has one: a [`Registry`] cannot be turned back into it.
+/// Only the code that creates the registry has an `InternalRegistry`; a [`Registry`] cannot be converted back into one.
 #[derive(Clone, Debug)]
 pub struct InternalRegistry(Registry);
 
@@ -47,20 +50,21 @@ impl InternalRegistry {
         self.0.clone()
     }
 
-    /// The handle for requests of other members, with only these sources, so that two nodes do not ask each other in a
-    /// loop.
+    /// The handle for serving other members. It fetches only from the given `sources`, so that two nodes do not ask
+    /// each other in a loop.
     #[must_use]
     pub fn for_members(&self, sources: Vec<Arc<dyn Source>>) -> MemberRegistry {
         MemberRegistry(self.0.with_sources(sources))
     }
 
-    /// A compressor that copies images of engines into the store of this node.
+    /// A compressor that copies images from container engines into the store of this node.
     #[must_use]
     pub fn image_compressor(&self) -> ImageCompressor {
         ImageCompressor::new(self.fetcher.clone())
     }
 
-    /// A manifest from the repository or from a source. Counts as a use, which keeps it from garbage collection.
+    /// A manifest from the repository or from a source. Counts as a use, which protects the manifest from garbage
+    /// collection.
     pub fn manifest<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -97,7 +101,8 @@ impl InternalRegistry {
         Box::pin(async move { self.fetcher.read_blob(context, digest, bytes_max).await })
     }
 
-    /// A blob that the repository has on this node, with its chain list, for the exchange of pieces with other nodes.
+    /// Opens a stored blob so that other nodes can fetch it in pieces. Also returns the blob's *chain list*: the hash
+    /// states with which each piece is verified.
     pub fn blob_in_pieces<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -106,7 +111,7 @@ impl InternalRegistry {
         Box::pin(async move {
             let list = match self.local.view()?.blob(repository, digest)? {
                 None => None,
-                // The digest alone verifies a single piece.
+                // A blob of only one piece needs no hash states, because its digest verifies that piece.
                 Some(size @ ..=PIECE_BYTES_MIN) => Some(ChainList::partial(size, Vec::new())),
                 Some(_) => self.local.blobs.chain_list(digest).await?,
             };
@@ -121,15 +126,17 @@ impl InternalRegistry {
         self.fetcher.downloads.find(repository, digest).map(|download| download.read())
     }
 
-    /// A part of a layer from the store or the span cache, for another node; `None` if this node does not have it.
+    /// Returns a layer's index, read order or byte range to another node, from the blob store or from the cache of
+    /// partially read layers. `None` if this node does not have the part.
     pub fn layer_part<'a>(
         &'a self,
         request: &'a PartRequest,
         asker: IndexesFor,
     ) -> BoxFuture<'a, Result<Option<Bytes>, Error>> {
         Box::pin(async move {
-            // Without shared ledger rows, a member learns that others mount images only from a mount's first request,
-            // which is for the read order.
+            // Record that layer indexes are in demand. Members without user accounts share no metadata rows, so they
+            // learn that another node mounts images only from the mount's first request. That request asks for the
+            // order in which containers read the layer.
             if request.part == LayerPart::Order
                 && self.local.view()?.member()?.is_some_and(|member| !member.accounts)
             {

@@ -1,4 +1,7 @@
 //! Gives the crate `dockless-spans`, which reads parts of layers, access to the registry's blobs, keys and sources.
+//!
+//! A *source* is another place that has content: an upstream registry, a container engine or another node. The *span
+//! cache* holds the ranges of layers that were read lazily. A layer's *index* makes such reads possible.
 
 use std::sync::Arc;
 
@@ -21,13 +24,15 @@ pub(crate) struct LayerSources {
 }
 
 impl LayerSources {
+    /// The repository of a request, as `dockless-spans` reads it on behalf of the request's user.
     pub(crate) fn of(self: &Arc<Self>, context: &RequestContext) -> Arc<dyn Repository> {
         Arc::new(LayerSource { all: self.clone(), context: context.clone() })
     }
 }
 
-/// The most other repositories that are asked for a layer, and the page size of the search for them.
+/// The maximum number of other repositories that are asked for a layer.
 const OTHERS_MAX: usize = 16;
+/// The number of repositories that are listed at once in the search for those with a layer.
 const SEARCH_PAGE: usize = 1000;
 
 /// A repository, read on behalf of one user.
@@ -116,6 +121,7 @@ impl Repository for LayerSource {
 
     async fn stored_blob(&self, layer: &Digest) -> Result<Option<Blob>, SpanError> {
         let local = &self.all.local;
+        // Reuse the file of a recent push if it is still open, provided that the repository has the layer.
         if let Some(pushed) = local.pushed.get(layer)
             && local.blob_size(self.name(), layer).is_ok()
         {
@@ -139,7 +145,9 @@ impl Repository for LayerSource {
         let mut failure = None;
         for source in self.all.fetcher.sources.of(&request.repository) {
             let label = &source.traits().label;
-            // A node that builds the index for other members must not ask them for it: they are waiting for this node.
+            // `duty` is set if this node must provide the layer's index to the other nodes. If the duty is to build the
+            // index, ask nobody, because the other nodes are waiting for this one. Otherwise ask only the kind of
+            // source that matches the duty.
             let duty = self.all.local.index_duties.of(&request.digest);
             if matches!(request.part, LayerPart::PreparedIndex { .. }) {
                 let may_ask = duty != Some(IndexDuty::Build) && duty == source.traits().kind.index_duty();
@@ -157,7 +165,7 @@ impl Repository for LayerSource {
     }
 
     async fn while_stored(&self, layer: &Digest, work: BoxFuture<'_, ()>) -> Result<(), SpanError> {
-        let _staying = self.all.local.file_lock(layer).read().await;
+        let _file_guard = self.all.local.file_lock(layer).read().await;
         if self.all.local.has_file(layer).await? {
             work.await;
         }

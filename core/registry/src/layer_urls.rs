@@ -1,10 +1,10 @@
-//! Which addresses a pushed manifest may give for layers that clients download from elsewhere.
+//! Restricts the `urls` in a pushed manifest. These addresses tell clients to download a layer from another server.
 
 use dockless_local::Error;
 use regex::bytes::{RegexSet, RegexSetBuilder};
 use serde::Deserialize;
 
-/// Regular expressions for the `urls` of layers. The default allows all.
+/// Regular expressions for the `urls` of layers. The default allows every address.
 #[derive(Clone, Debug, Default)]
 pub struct LayerUrls {
     /// If this set is not empty, each address must match one of its expressions.
@@ -23,8 +23,11 @@ struct Layer {
 }
 
 impl LayerUrls {
+    /// Compiles the expressions.
+    ///
     /// # Errors
-    /// Why an expression is invalid.
+    ///
+    /// Returns the reason if an expression is invalid.
     pub fn new(allowed: &[String], denied: &[String]) -> Result<Self, String> {
         let compile = |patterns: &[String]| {
             RegexSetBuilder::new(patterns).unicode(false).build().map_err(|error| error.to_string())
@@ -51,7 +54,8 @@ impl LayerUrls {
     }
 
     fn allows(&self, url: &str) -> bool {
-        // Refuse fragments: clients do not send them, so a fragment could make any address match.
+        // Refuse an address with a fragment (`#...`). Clients do not send the fragment, so an attacker could append one
+        // to make any address match an allowed expression.
         let is_download = (url.starts_with("http://") || url.starts_with("https://")) && !url.contains('#');
         let is_allowed = self.allowed.is_empty() || self.allowed.is_match(url.as_bytes());
         is_download && is_allowed && !self.denied.is_match(url.as_bytes())

@@ -1,4 +1,7 @@
 //! Indexes the layers of new images, so that their files can be read without downloading whole layers.
+//!
+//! A layer's index locates its files and its *spans*: ranges that can be decompressed separately. The *span cache*
+//! stores the spans that were read. SOCI is the index format of soci-snapshotter.
 
 mod background;
 mod soci;
@@ -28,13 +31,14 @@ pub struct Indexer {
 }
 
 impl Indexer {
-    /// Notes that this node mounts images, or has a snapshotter. By default, layers are indexed in advance only after
-    /// this call.
+    /// Notes that this node mounts images, or runs a containerd snapshotter. By default, layers are indexed in advance
+    /// only after this call.
     pub fn expect_mounts(&self) {
         self.local.index_demand.note();
     }
 
-    /// Keeps directories of the span cache until the result is dropped, for a mount whose image is not open yet.
+    /// Protects directories of the span cache from eviction until the returned guard is dropped. A mount needs this
+    /// while its image is not open yet.
     pub fn keep_span_directories(&self, directories: &[PathBuf]) -> impl Send + use<> {
         self.layers.keep_directories(directories)
     }

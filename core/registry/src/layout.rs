@@ -1,4 +1,4 @@
-//! An image as a directory of files: an OCI image layout (image-spec, image-layout.md).
+//! Presents an image as a directory of files, in the OCI image layout (see image-layout.md in the OCI image-spec).
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use dockless_runtime::BoxFuture;
 use crate::gate::Gate;
 use crate::internal::InternalRegistry;
 
-/// The most files of a layout. Images for many platforms have some hundred.
+/// The maximum number of files in a layout. Images for many platforms have a few hundred.
 const FILES_MAX: usize = 10_000;
 
 /// A file of a layout.
@@ -38,7 +38,7 @@ impl LayoutFile {
 }
 
 impl<'a> Gate<'a> {
-    /// The files of an image by path. The same image always gives the same files.
+    /// Lists the layout files of an image, keyed by path. The same image always gives the same files.
     pub fn layout(
         self,
         context: &'a RequestContext,
@@ -54,7 +54,7 @@ impl<'a> Gate<'a> {
 }
 
 impl InternalRegistry {
-    /// See [`Gate::layout`].
+    /// Like [`Gate::layout`], but without checking permissions or the trust policy.
     pub fn layout<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -72,7 +72,8 @@ async fn list_files<'a>(
     read: impl Fn(Reference) -> BoxFuture<'a, Result<Manifest, Error>>,
 ) -> Result<BTreeMap<String, LayoutFile>, Error> {
     let Manifest { digest, media_type, bytes } = &manifest;
-    // The info hashes of published torrents depend on these bytes.
+    // Write `index.json` without a media type. Its bytes must not change, because layouts are published as torrents,
+    // whose info hashes depend on those bytes.
     let mut layout = Layout::without_media_type();
     layout.add(&Descriptor::new(media_type.clone(), digest.clone(), bytes.len() as u64));
     let mut files =
@@ -87,10 +88,10 @@ async fn list_files<'a>(
         let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
             .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
         files.insert(blob_path(&manifest.digest), LayoutFile::Memory(manifest.bytes));
-        let used = parsed.facts.references.iter().filter(|used| !used.foreign);
-        walk.add_entries(used.clone());
+        let parts = parsed.facts.references.iter().filter(|part| !part.foreign);
+        walk.add_entries(parts.clone());
         walk.check()?;
-        for blob in used.filter(|used| used.kind == ReferenceKind::Blob) {
+        for blob in parts.filter(|part| part.kind == ReferenceKind::Blob) {
             files
                 .entry(blob_path(&blob.digest))
                 .or_insert_with(|| LayoutFile::Blob(blob.digest.clone(), blob.size));

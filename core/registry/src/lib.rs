@@ -1,15 +1,19 @@
 //! The operations of a registry, without HTTP: push, pull, tag, delete, list.
 //!
-//! [`Registry`] adds the changes and the trust policy to `dockless-local`, `dockless-fetch` and `dockless-contents`, and
-//! exports what servers need of those. [`access`] identifies callers and decides what they may do.
+//! [`Registry`] builds on the crates `dockless-local` (this node's storage), `dockless-fetch` (downloads) and
+//! `dockless-contents` (queries). It adds the operations that change content, and the trust policy, which decides which
+//! images may be served. This crate also re-exports what servers need from those crates. The module [`access`]
+//! identifies callers and decides what they may do.
 //!
-//! Clients get content through a [`Gate`], the node's own work through an [`InternalRegistry`].
+//! Clients get content through a [`Gate`], which checks permissions and the trust policy. The node's own tasks use an
+//! [`InternalRegistry`], which checks neither.
 //!
-//! A registry has two views. [`Contents`] answers for the whole registry, and asks other members as needed. [`Stored`]
-//! says what this node has. [`Pusher`], [`Deleter`] and the other parts each do one kind of work.
+//! There are two ways to query a registry. [`Contents`] covers the whole registry, and asks other nodes as needed.
+//! [`Stored`] covers only this node. [`Pusher`], [`Deleter`] and the other parts each do one kind of work.
 //!
 //! The *ledger* is the metadata store, with repositories, tags and manifests. A *source* is another place that has
-//! content: an upstream registry, a container engine, or the other members of a swarm or cluster.
+//! content: an upstream registry, a container engine, or the other nodes (*members*) of a swarm or cluster. The members
+//! of a *cluster* replicate one ledger, whereas each member of a *swarm* has its own.
 
 mod accounts;
 mod dated_tags;

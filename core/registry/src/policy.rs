@@ -1,10 +1,14 @@
 //! The trust policy: which images a repository serves. The [`Gate`](crate::Gate) applies it to every read.
 //!
-//! A manifest is served if it has a trusted signature, or if an index that lists it has one. An index is also served if
-//! one of its entries is signed. Attachments (signatures, attestations, SBOMs) and build caches need no signature.
+//! A manifest is served if it has a trusted signature, or if it is listed in an index that has a trusted signature. An
+//! index is also served if one of its entries is signed. Attachments (signatures, attestations, SBOMs) and build caches
+//! need no signature.
 //!
-//! A rule can also require encryption, and [results of scans](scanned). A [blob](blobs) is served if a served manifest
-//! references it.
+//! A rule can also require encryption, and [results of scans](scanned). A [blob](blobs) is served if it is referenced
+//! by a manifest that the policy allows.
+//!
+//! The *ledger* is the node's metadata store. A *source* is another place that has content: an upstream registry, a
+//! container engine or another node.
 
 mod blobs;
 mod evidence;
@@ -28,13 +32,16 @@ use self::evidence::Proof;
 use crate::settings::{PolicyMode, PolicyRule, Settings};
 
 pub use self::report::{Encryption, SignatureReport, TrustReport, Verdict};
-/// How long a signature counts as valid without being verified again, and so how late an expiry is noticed.
+/// How long a signature counts as valid without being verified again. An expired signature may go unnoticed for this
+/// long.
 const VALID_FOR: Duration = Duration::from_secs(30);
 
-/// How long a refusal is repeated before sources are asked again. A signature that is pushed here counts at once.
+/// How long a refusal is repeated before sources are asked again. A signature that is pushed to this node takes effect
+/// at once.
 const REFUSED_FOR: Duration = Duration::from_secs(1);
 
-/// The capacity of each cache, at some 400 bytes an entry: the manifests and layers of a few thousand images.
+/// The capacity of each cache, in entries of about 400 bytes. This is enough for the manifests and layers of a few
+/// thousand images.
 const REMEMBERED_MAX: usize = 20_000;
 
 /// Where signatures are searched.
@@ -78,9 +85,10 @@ impl PolicyViolation {
     }
 }
 
+/// A finding, with the data that tells how long it may be cached.
 struct Decision {
     finding: Finding,
-    /// The index of the ledger's newest command when the decision was made.
+    /// The sequence number of the ledger's latest change when the decision was made.
     ledger_index: u64,
     holds_until: Duration,
 }
@@ -101,7 +109,7 @@ type InRepository<T> = (RepositoryName, T);
 /// A cache key that includes the [id](PolicyRule::id) of the rule that was applied.
 type UnderRule<T> = (RepositoryName, T, u64);
 
-/// The results for the signatures in a manifest, and until when they hold.
+/// The result of checking each signature in a manifest, and the time until which those results are valid.
 type Verification = (Arc<[Checked]>, Duration);
 
 /// Caches of the policy. They only save work: a node without them reaches the same verdicts.
@@ -111,11 +119,12 @@ pub(crate) struct PolicyCaches {
     refused_blobs: Lru<UnderRule<Digest>, Cached<PolicyViolation>>,
     /// Signature checks, by the digests of the image and of the manifest with its signatures.
     verifications: Lru<UnderRule<(Digest, Digest)>, Verification>,
-    /// For a blob or manifest, the referencing manifest that is tried first.
+    /// Maps a blob or manifest to one manifest that references it. The policy examines that manifest first.
     parents: Lru<InRepository<Digest>, Digest>,
     /// Why the scans of a manifest violate the rule.
     scanned: Lru<UnderRule<Digest>, Cached<Reason>>,
-    /// Why a list of vulnerabilities violates the rule, and when the entry expires.
+    /// Why a scan's list of vulnerabilities violates the rule, and when the entry expires. The key has the digest of
+    /// the list's blob.
     tables: Lru<UnderRule<Digest>, (Reason, Duration)>,
 }
 
@@ -161,7 +170,7 @@ impl TrustPolicy {
             .any(|rule| rule.scans.is_some() && rule.repositories.matches(repository.as_str()))
     }
 
-    /// Whether an image meets a rule, which need not be in force. Counts no violation.
+    /// Whether an image meets a rule, which need not be in force. A violation is not counted in the statistics.
     pub fn would_meet<'a>(
         &'a self,
         rule: &'a PolicyRule,
@@ -175,10 +184,11 @@ impl TrustPolicy {
         })
     }
 
-    /// Applies a rule to the manifest `digest`, which a client asked for as `reference`. Returns the warning of a rule
-    /// that only warns.
+    /// Applies a rule to the manifest `digest`, which a client asked for as `reference`. Returns a warning if the
+    /// manifest violates a rule that is not enforced.
     ///
-    /// [`Error::Denied`] with the reason, or [`Error::Unavailable`] if a source that may have a signature is down.
+    /// Fails with [`Error::Denied`] if an enforced rule is violated, and with [`Error::Unavailable`] if a source that
+    /// may have a signature is down.
     pub(crate) async fn apply_to_manifest(
         &self,
         rule: &PolicyRule,
@@ -199,7 +209,8 @@ impl TrustPolicy {
         }
     }
 
-    /// Why an enforced rule refuses a manifest, if it does. Unlike [`TrustPolicy::apply_to_manifest`], counts no violation.
+    /// Why an enforced rule refuses a manifest, if it does. Unlike [`TrustPolicy::apply_to_manifest`], this does not
+    /// count the violation in the statistics.
     pub(crate) async fn manifest_refusal(
         &self,
         context: &RequestContext,
@@ -301,7 +312,8 @@ impl TrustPolicy {
             if let Some(known) = self.caches.decisions.get(&key)
                 && clock.monotonic() < known.holds_until
             {
-                // After a change of the ledger, only a signature that still exists keeps the decision valid.
+                // If the ledger has changed, the decision stays valid only if it rests on a signature that still
+                // exists.
                 let is_valid = known.ledger_index == view.index()
                     || matches!(&known.finding, Finding::Signed(proof) if proof.is_held(&view)?);
                 if is_valid {
@@ -314,7 +326,7 @@ impl TrustPolicy {
         let holds_until = match &finding {
             Finding::Attachment | Finding::Exempt => clock.monotonic() + VALID_FOR,
             Finding::Signed(proof) => proof.holds_until,
-            // Do not cache this violation: a source may have a signature.
+            // Do not cache this violation, because the sources were not searched and may have a signature.
             Finding::Violation(_) if reach == Reach::Ledger => {
                 return Ok(Arc::new(Decision { finding, ledger_index, holds_until: Duration::ZERO }));
             }
@@ -325,6 +337,7 @@ impl TrustPolicy {
         Ok(decision)
     }
 
+    /// Checks the signatures and the encryption of a manifest against a rule, without using cached decisions.
     async fn examine(
         &self,
         rule: &PolicyRule,
@@ -348,6 +361,7 @@ impl TrustPolicy {
         {
             Finding::Exempt
         } else {
+            // A signed entry makes its index acceptable, but that does not extend to blobs that the index lists.
             let entries = if media_type::is_index(&manifest.media_type) && wanted != Wanted::ForBlob {
                 parts.entries()
             } else {

@@ -15,10 +15,10 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::policy::TrustPolicy;
 
-/// The number of repositories that are read from the ledger at once.
+/// The number of repositories that are read from the metadata store at once.
 const REPOSITORIES_AT_ONCE: usize = 1_000;
 
-/// The number of blobs of an image that are fetched concurrently, like clients do.
+/// The number of blobs of an image that are fetched concurrently. Clients use the same number.
 const AT_ONCE: usize = 3;
 
 /// Which parts of an image to fetch.
@@ -30,7 +30,7 @@ pub struct Selection {
     pub referrers: bool,
 }
 
-/// An image whose manifests were fetched.
+/// The result of the first step of a prefetch: the image's manifests have been fetched, and its blobs are listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImagePlan {
     /// Its repository on this node.
@@ -39,7 +39,7 @@ pub struct ImagePlan {
     pub digest: Digest,
     /// Its blobs, each once.
     pub blobs: Vec<PlannedBlob>,
-    /// Why the image will not be as requested even with these blobs, one sentence for each reason.
+    /// Problems that fetching the blobs will not solve, such as a missing platform. Each entry is one sentence.
     pub problems: Vec<String>,
 }
 
@@ -89,7 +89,7 @@ pub fn may_be(platform: Option<&Platform>, wanted: &str) -> bool {
     wanted == short || variant.as_ref().is_some_and(|variant| wanted == format!("{short}/{variant}"))
 }
 
-/// The blobs found in an image.
+/// The state of a walk over the manifests of an image, with the blobs and problems found so far.
 struct Found {
     walk: ImageWalk,
     /// The names of the entries of indexes, for messages.
@@ -108,7 +108,8 @@ pub struct Prefetcher {
 }
 
 impl Prefetcher {
-    /// The manifest in the first of these repositories that has it.
+    /// Fetches a manifest from the first repository that has it. `meant` lists the repositories that the requested name
+    /// may mean, the most likely first.
     async fn find_first(
         &self,
         meant: Vec<RequestContext>,
@@ -155,6 +156,7 @@ impl Prefetcher {
                 .problems
                 .extend(selection.absent_from(&index).map(|absent| format!("it has no platform {absent}")));
             while let Some(digest) = found.walk.next() {
+                // A failure to fetch an entry of an index is only noted as a problem. Any other failure ends the plan.
                 let entry = found.entries.remove(&digest);
                 match (self.plan_manifest(&context, digest, selection, &mut found).await, entry) {
                     (Err(error), Some(name)) => found.problems.push(format!("cannot fetch {name}: {error}")),
@@ -174,7 +176,7 @@ impl Prefetcher {
         Ok(self.reader.use_manifest(context, reference).await?.digest)
     }
 
-    /// Fetches a manifest, and notes its blobs and the further manifests that are selected.
+    /// Fetches a manifest, and adds its blobs to `found`. Also queues the index entries and referrers that are needed.
     async fn plan_manifest(
         &self,
         context: &RequestContext,
@@ -220,8 +222,8 @@ impl Prefetcher {
         Ok(())
     }
 
-    /// Fetches a blob of an image and waits for up to `limit`. The transfer then continues for a while; call again to
-    /// wait for the rest.
+    /// Fetches a blob of an image and waits for up to `limit`. After a timeout, the transfer continues in the
+    /// background for a while; call this method again to keep waiting.
     pub fn fetch_blob<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -254,7 +256,7 @@ pub struct ImagePattern {
     pub tags: Pattern,
 }
 
-/// A text that is no [`ImagePattern`].
+/// The error for a text that is not a valid [`ImagePattern`].
 #[derive(Debug, thiserror::Error)]
 #[error("`{text}`: {source}")]
 pub struct ImagePatternError {
@@ -281,17 +283,21 @@ impl std::str::FromStr for ImagePattern {
 pub struct Matches {
     /// The images that were found, sorted.
     pub images: Vec<(RepositoryName, Tag)>,
-    /// The lists that could not be read, one sentence for each. They may have more images.
+    /// One error message for each repository list or tag list that could not be read. Those lists may contain more
+    /// matching images.
     pub unlisted: Vec<String>,
 }
 
 impl Prefetcher {
-    /// The images of upstream registries that match a pattern. Finds repositories that the registry lists (docker.io
-    /// does not) and those that this node has copies of.
+    /// The images of upstream registries that match a pattern.
+    ///
+    /// Searches the repositories in the upstream's catalog (docker.io has none), and the repositories that this node
+    /// has cached.
     pub fn matching_images<'a>(&'a self, pattern: &'a ImagePattern) -> BoxFuture<'a, Result<Matches, Error>> {
         Box::pin(async move {
             let ImagePattern { repositories, tags } = pattern;
             let mut found = Matches::default();
+            // A pattern without wildcards parses as a name, and needs no listing. The same holds for the tag below.
             let names = match RepositoryName::parse(repositories.as_str()) {
                 Ok(name) => BTreeSet::from([name]),
                 Err(_) => self.matching_repositories(repositories, &mut found.unlisted).await?,
@@ -309,7 +315,8 @@ impl Prefetcher {
                         let wanted = known.into_iter().filter(|tag| tags.matches(tag.as_str()));
                         found.images.extend(wanted.map(|tag| (context.repository.clone(), tag)));
                     }
-                    // Catalogs also list repositories whose tags were all deleted.
+                    // Ignore an unknown repository, because catalogs also list repositories whose tags were all
+                    // deleted.
                     Err(Error::NameUnknown) => {}
                     Err(error) => found.unlisted.push(format!("cannot list the tags of {name}: {error}")),
                 }
@@ -335,7 +342,8 @@ impl Prefetcher {
                 Err(error) => unlisted.push(format!("cannot list the repositories of {upstream}: {error}")),
             }
         }
-        // The prefix may be a name itself, so the list begins before it.
+        // Add the cached repositories. The listing starts just before the prefix, because the prefix may itself be a
+        // repository name.
         let mut after = Some(prefix[..prefix.len().saturating_sub(1)].to_owned());
         while let Some(last) = after {
             let page = self.fetcher.local.view()?.repositories(Some(&last), REPOSITORIES_AT_ONCE)?;
@@ -348,7 +356,7 @@ impl Prefetcher {
 
     /// Fetches an image with its blobs; returns the number of received bytes.
     ///
-    /// [`Error::Unavailable`] with the [`ImagePlan::problems`], after the rest was fetched.
+    /// If there are [`ImagePlan::problems`], fetches everything else and then fails with [`Error::Unavailable`].
     pub fn prefetch<'a>(
         &'a self,
         repository: &'a RepositoryName,

@@ -1,4 +1,5 @@
-//! Pulls of whole images, reconstructed from the requests of a client.
+//! Groups the requests of clients into pulls of whole images. A `Pull` is the record of a single request for a manifest
+//! or blob.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,12 +24,13 @@ pub struct PulledImage {
     pub repository: RepositoryName,
     /// The first content that was pulled: the image's manifest, or a blob if the client had the manifest already.
     pub first: PulledContent,
+    /// The digest of that first content.
     pub digest: Digest,
     /// Bytes that were sent.
     pub sent: u64,
-    /// The sum of [`Pull::saved`].
+    /// The bytes that this node did not have to download thanks to deltas: the sum of [`Pull::saved`].
     pub saved: u64,
-    /// Where the bytes came from, as in [`Pull::from`]; the origin of most bytes first.
+    /// Where the bytes came from, as in [`Pull::from`]. The origin that supplied the most bytes comes first.
     pub from: Vec<Arc<str>>,
     /// The user.
     pub principal: Principal,
@@ -37,8 +39,8 @@ pub struct PulledImage {
 }
 
 impl Registry {
-    /// The images of the latest `PULLS_MAX` pulls, newest first. Reads their manifests, which
-    /// blocks for some milliseconds.
+    /// The images of the latest `PULLS_MAX` pulls, newest first. This reads the manifests, and so blocks for a few
+    /// milliseconds.
     pub fn pulled_images(&self) -> Result<Vec<PulledImage>, Error> {
         let view = self.local.view()?;
         let references = |pull: &Pull| -> Result<Option<Vec<Digest>>, Error> {
@@ -51,20 +53,21 @@ impl Registry {
     }
 }
 
-/// An image while its pulls are collected.
+/// The pull of an image, while its requests are being collected.
 struct Gathered {
     image: PulledImage,
-    /// The digests that the manifests pulled so far reference; `None` if they are unknown, as when one of the manifests
-    /// is not on this node.
+    /// The digests that are referenced by the manifests pulled so far. `None` if they are unknown, for example because
+    /// one of the manifests is not on this node.
     references: Option<BTreeSet<Digest>>,
     has_blobs: bool,
     /// When the last response ended; `u64::MAX` while one is being sent.
     last_ms: u64,
+    /// The number of sent bytes for each origin.
     bytes_from: Vec<(Arc<str>, u64)>,
 }
 
-/// Groups `pulls`, newest first, by image. `references` reads a pulled manifest, `tag_of` returns the tag by which it
-/// was looked up before.
+/// Groups `pulls` (newest first) by image. `references` returns the digests that a pulled manifest references. `tag_of`
+/// returns the tag by which the manifest was looked up earlier.
 fn images(
     pulls: &[Pull],
     references: impl Fn(&Pull) -> Result<Option<Vec<Digest>>, Error>,
@@ -113,12 +116,13 @@ impl Gathered {
             principal: pull.principal.clone(),
             client: pull.client.clone(),
         };
-        // Without a manifest it is unknown what else belongs to the image of a blob.
+        // If the first request is for a blob, the other parts of the image are unknown.
         let references = (pull.content != PulledContent::Blob).then(BTreeSet::new);
         Self { image, references, has_blobs: false, last_ms: 0, bytes_from: Vec::new() }
     }
 
-    /// Whether the same client sent both requests without a long pause between them.
+    /// Whether `pull` comes from the same client as this image's requests, for the same repository, and without a long
+    /// pause.
     fn is_near(&self, pull: &Pull) -> bool {
         self.image.repository == pull.repository
             && self.image.client == pull.client

@@ -1,4 +1,8 @@
 //! Pushes of manifests. A manifest and its tags are stored together or not at all.
+//!
+//! The *ledger* is the node's metadata store. A *source* is another place that has content: an upstream registry, a
+//! container engine or another node. A *swarm* is a group of nodes (*members*) that each keep their own metadata and
+//! exchange changes. A *stamp* (a time and a node id) orders the changes of a tag or digest.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -43,12 +47,12 @@ pub struct PutRequest {
     pub content_type: Option<String>,
     /// The body.
     pub bytes: Bytes,
-    /// `If-Match` or `If-None-Match`. Without tags it applies to the manifest itself.
+    /// `If-Match` or `If-None-Match`. The condition applies to the tags or, if there are none, to the manifest itself.
     pub if_match: Option<TagCondition>,
 }
 
 impl PutRequest {
-    /// Stores a manifest under one name, without a condition.
+    /// A request to store a manifest under one tag or digest, without a condition.
     #[must_use]
     pub fn new(reference: Reference, media_type: &str, bytes: Bytes) -> Self {
         Self { reference, tags: Vec::new(), content_type: Some(media_type.to_owned()), bytes, if_match: None }
@@ -60,7 +64,7 @@ impl PutRequest {
 pub struct PutDone {
     /// The digest of the manifest; SHA-256 if it was pushed by tag.
     pub digest: Digest,
-    /// The tags of the request, that of the path first.
+    /// The tags of the request. The tag from the URL path comes first.
     pub tags: Vec<Tag>,
     /// Its subject, for the header `OCI-Subject`.
     pub subject: Option<Digest>,
@@ -93,7 +97,7 @@ pub struct Pusher {
 }
 
 impl Pusher {
-    /// Makes pushes wait for an observer. A second call has no effect.
+    /// Registers an observer. Every push notifies the observer, and waits for it. A second call has no effect.
     pub fn set_observer(&self, observer: Weak<dyn PushObserver>) {
         let _ = self.observer.set(observer);
     }
@@ -204,13 +208,16 @@ impl Pusher {
             tags: changed_tags,
             only_if: request.if_match,
             immutable_tags: tags.iter().all(|tag| self.local.settings().is_immutable(repository, tag)),
-            // Even where sparse images are accepted, a complete one must not be overtaken by a deletion of its blobs.
+            // If the image is complete, make the ledger check the references again, even where incomplete images are
+            // accepted. Otherwise a concurrent deletion could remove the image's blobs unnoticed.
             require_references: missing == 0,
         };
         if pushed_ms.is_some() {
             // Count the import as a use, because the image's pulls in the other registry are unknown.
             self.reader.note_use(repository, &request.reference, &digest).await;
         }
+        // A retention run may be removing a tag that this push repeats. The `expiry` lock keeps retention on this node
+        // out. In a cluster, `outlast_expiry` waits for the other nodes and restores the `repeated` tags.
         let is_mutable_object =
             |tag| is_object_tag(tag) && !self.local.settings().is_immutable(repository, tag);
         let repeated =
@@ -218,7 +225,7 @@ impl Pusher {
         let expiry_guard = if is_new { None } else { Some(self.local.expiry.read().await) };
         match pushed_ms {
             Some(pushed_ms) => Box::pin(self.commit_imported(put, pushed_ms)).await?,
-            // Writes to a bucket must not queue up behind the lock for immutable tags.
+            // Bypass the lock for immutable tags when an S3 object is written, so that such writes do not queue up.
             None if is_new && matches!(&tags[..], [tag] if is_mutable_object(tag)) => {
                 self.local.submit(Command::PutManifest(put)).await??;
             }
@@ -243,8 +250,10 @@ impl Pusher {
         self.local.commit(put, is_mirrored).await
     }
 
-    /// Stores a manifest and creates its tags with an earlier time. A tag that exists moves at the present time, so
-    /// that the image which loses it gets its full `gc.untagged_after`.
+    /// Stores a manifest, and creates its tags with the earlier time `pushed_ms`.
+    ///
+    /// A tag that already exists is moved with the current time instead. The image that loses the tag is then kept for
+    /// the full period `gc.untagged_after`.
     async fn commit_imported(&self, put: PutManifest, pushed_ms: u64) -> Result<(), Error> {
         let existing = self.local.view()?.manifest_head(&put.repository, &put.digest)?;
         let changes_type = existing.is_some_and(|existing| existing.media_type != put.media_type);
@@ -252,7 +261,7 @@ impl Pusher {
         if put.tags.is_empty() || needs_tag || changes_type {
             return self.commit(put).await;
         }
-        // A repeated import is no new push.
+        // If the tag already points to this manifest, the import is being repeated. It must not count as a new push.
         let is_repeated = put.only_if.is_none()
             && self.local.view()?.tag(&put.repository, &put.tags[0])?.as_ref() == Some(&put.digest);
         let condition = if is_repeated {
@@ -261,7 +270,7 @@ impl Pusher {
             TagCondition::Absent
         };
         let create = PutManifest { only_if: Some(condition), ..put.clone() };
-        // The time is at least 1, because in a swarm 0 means unknown.
+        // Use a time of at least 1, because in a swarm the time 0 means unknown.
         let time_ms = pushed_ms.min(self.local.runtime.clock.unix_ms()).max(1);
         let created = {
             let _changing = self.local.lock_repository(&put.repository).await;
@@ -297,8 +306,8 @@ impl Pusher {
         if missing.is_empty() {
             return Ok(0);
         }
-        // Refuse the manifest if the client was told that a missing blob exists, or if the content was just deleted:
-        // the client does not mean to push a sparse image.
+        // Refuse the manifest if the client was told that a missing blob exists, or if the content was just deleted: in
+        // those cases, the client does not mean to push an incomplete image.
         let was_skipped = |(digest, kind): &(Digest, ReferenceKind)| {
             *kind == ReferenceKind::Blob && self.gc.is_promised(repository, digest)
         };
@@ -322,7 +331,7 @@ impl Pusher {
     }
 }
 
-/// The tags of a request without duplicates, that of the path first.
+/// The tags of a request without duplicates. The tag from the URL path comes first.
 fn wanted_tags(request: &PutRequest) -> Result<Vec<Tag>, Error> {
     if request.tags.len() > TAGS_PER_PUT_MAX {
         return Err(Error::TooManyTags { limit: TAGS_PER_PUT_MAX });
@@ -363,8 +372,8 @@ fn prepare(bytes: &Bytes, content_type: Option<&str>, reference: &Reference) -> 
 impl Pusher {
     /// Whether an immutable tag points to this manifest already, so that pushing it again changes nothing.
     ///
-    /// That holds on every kind of node. In a swarm, a new push time would make the tag lose against a push that was
-    /// made after the original one.
+    /// A repeated push leaves the tag unchanged on every kind of node. This matters in a swarm, where the earliest push
+    /// keeps an immutable tag: with a new push time, the tag could lose against a later push of another image.
     async fn keeps_immutable_tag(
         &self,
         repository: &RepositoryName,
@@ -382,7 +391,8 @@ impl Pusher {
         let Some(known) = known.filter(|known| known.target.as_ref() == Some(digest)) else {
             return Ok(false);
         };
-        // Members with logins ignore a change from before this node had logins, so repeat it one millisecond later.
+        // Members that require logins ignore a change that was made before this node required logins (`accounts`). If
+        // that setting has changed, record the change again, one millisecond later.
         if known.accounts != accounts {
             let pushed_ms = view.tagged_since(repository, tag, digest)?.unwrap_or(0).max(known.stamp.time_ms);
             drop(view);
@@ -393,8 +403,8 @@ impl Pusher {
         Ok(true)
     }
 
-    /// Sets a tag to a manifest of the repository, which any member may have. Returns whether other members have the
-    /// tag too.
+    /// Points a tag to a manifest of the repository. The manifest may be on any member. Returns whether other members
+    /// have the tag too.
     pub fn set_tag<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -411,8 +421,8 @@ impl Pusher {
             self.reader.copy_manifest_of_members(&context, digest).await?;
             let facts = self.local.view()?.facts(repository, digest)?.unwrap_or_default();
             self.replicas.store_skipped_layers(&context, digest, &facts).await?;
-            // Refuse a leftover manifest without its blobs: a member that has pulled only the manifest keeps it after
-            // the other members have garbage-collected the image.
+            // Refuse a manifest whose blobs are gone. A member that has pulled only the manifest still has it after the
+            // other members have garbage-collected the image.
             if self.local.view()?.member()?.is_some()
                 && !self.reader.is_known_as_pushed(repository, digest)?
                 && self
@@ -435,6 +445,7 @@ impl Pusher {
             if self.keeps_immutable_tag(repository, tag, digest).await? {
                 return self.complete(repository, digest, std::slice::from_ref(tag), None).await;
             }
+            // As in `store_manifest`, protect a tag that is pushed again from a concurrent retention run.
             let repeated = self.local.repeated_tags(repository, digest, std::slice::from_ref(tag))?;
             let command = Command::SetTag {
                 repository: repository.clone(),
@@ -444,8 +455,9 @@ impl Pusher {
             };
             let expiry_guard = self.local.expiry.read().await;
             if immutable {
-                // Take the repository's lock. The ledger checks the tag itself, but a concurrent delete of the manifest
-                // looks for immutable tags before it submits its command.
+                // Submit under the repository's lock, with an empty check. The ledger checks the tag itself, but a
+                // concurrent deletion of the manifest looks for immutable tags under that lock, and must not miss this
+                // tag.
                 self.local.submit_checked("tag set", repository.clone(), command, |_, _| Ok(())).await?;
             } else {
                 self.local.submit(command).await??;

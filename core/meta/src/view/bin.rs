@@ -10,7 +10,7 @@ use crate::row_kind::RowKind;
 use crate::rows;
 use crate::tables::Table;
 
-/// Which entries are read.
+/// Selects the repositories whose bin entries are read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BinScope {
@@ -27,7 +27,7 @@ pub enum BinScope {
 pub struct BinView<'a>(&'a View);
 
 impl View {
-    /// What was deleted, and can be restored.
+    /// The recycle bin, which lists deleted content that can be restored.
     #[must_use]
     pub fn bin(&self) -> BinView<'_> {
         BinView(self)
@@ -43,6 +43,7 @@ impl BinView<'_> {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<BinEntry>, LedgerError> {
+        // After this prefix, the key of an entry is `REPOSITORY DIGEST KIND`.
         let prefix = RowKind::BinEntry.prefix();
         let prefix = match scope {
             BinScope::All => prefix.to_owned(),
@@ -50,6 +51,7 @@ impl BinView<'_> {
             BinScope::Repository(name) => format!("{prefix}{name} "),
         };
         let after = after.filter(|after| after.starts_with(&prefix));
+        // The bin is stored in the accounts table, which also holds rows other than accounts.
         let rows = self.0.accounts(&prefix, after, limit)?;
         Ok(rows.iter().map(|(_, value)| BinEntry::decode(value.as_bytes())).collect::<Result<_, _>>()?)
     }
@@ -67,7 +69,8 @@ impl BinView<'_> {
         Ok(self.0.row(&text_key(repository, digest))?.map(|text| (media_type, text)))
     }
 
-    /// The size of a blob that a repository had when the blob, or a manifest that references it, was deleted.
+    /// The size of a blob in the bin. A repository's blob gets an entry when the blob itself, or a manifest that
+    /// references it, is deleted.
     pub fn blob(self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, LedgerError> {
         match self.content(repository, digest, "blob")? {
             Some(BinContent::Blob { size }) => Ok(Some(size)),
@@ -75,11 +78,12 @@ impl BinView<'_> {
         }
     }
 
-    /// Whether any repository has an entry for a blob.
+    /// Whether garbage collection must keep the file of a blob, because some repository has a bin entry for the blob.
     pub fn keeps_file(self, digest: &Digest) -> Result<bool, LedgerError> {
         Ok(rows::any_with(self.0.tables(), Table::Accounts, blob_prefix(digest).as_bytes())?)
     }
 
+    /// The content of one entry. `kind` is the last word of the entry's key, such as `manifest` or `blob`.
     fn content(
         self,
         repository: &RepositoryName,

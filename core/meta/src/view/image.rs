@@ -1,4 +1,4 @@
-//! Walks over the manifests of an image that the ledger has.
+//! Walks over the manifests of an image, as they are recorded in the ledger (the node's metadata store).
 
 use dockless_oci::manifest::ManifestFacts;
 use dockless_oci::{Digest, ImageWalk, RepositoryName, TooManyManifests};
@@ -6,21 +6,24 @@ use dockless_oci::{Digest, ImageWalk, RepositoryName, TooManyManifests};
 use super::View;
 use crate::LedgerError;
 
-/// Referrers that are read at once.
+/// The number of referrers that are read at once.
 const REFERRERS_PAGE: usize = 100;
 
 /// The manifests that count as parts of an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImageParts {
-    /// The entries of its indexes.
+    /// The manifests that the image's indexes list.
     Entries,
-    /// The entries, and also the referrers of each manifest.
+    /// The manifests that the image's indexes list, and also the referrers of each manifest.
     EntriesAndReferrers,
 }
 
 impl View {
-    /// Visits each manifest of an image, with its facts if the repository has it. The inner result says whether all
-    /// manifests were visited.
+    /// Calls `visit` for each manifest of an image.
+    ///
+    /// `visit` gets the digest and the manifest's facts (parsed data, such as its references). The facts are `None` if
+    /// the repository lacks the manifest. The inner result is an error if the image has too many manifests to visit
+    /// all.
     pub fn walk_image<E: From<LedgerError>>(
         &self,
         repository: &RepositoryName,

@@ -1,4 +1,5 @@
-//! Views that report their scans to a job.
+//! Ties a `View` (a snapshot of the metadata tables) to a background job, so that long range scans report their
+//! progress and can be cancelled.
 
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use dockless_runtime::Job;
 use super::View;
 use crate::tables::{Row, Table, TableError, TableRead};
 
+/// Wraps the tables of a view, and reports the number of scanned rows to `job`.
 struct JobTables {
     tables: Arc<dyn TableRead + Send + Sync>,
     job: Job,

@@ -1,4 +1,7 @@
 //! Reads the rows of each [`RowKind`], and their revisions.
+//!
+//! All these rows are key-value pairs in the accounts table, which also holds data other than accounts. The prefix of a
+//! key identifies the row's kind.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +17,16 @@ const PAGE: usize = 1_000;
 
 impl View {
     /// A number that changes whenever [`Command::ChangeAccounts`](crate::Command::ChangeAccounts) changes a row of
-    /// these kinds. It is the number of a command after which no such row has changed.
+    /// these kinds.
+    ///
+    /// Commands are numbered in sequence. No row of these kinds has changed after the command with the returned number.
     pub fn revision(&self, kinds: &[RowKind]) -> Result<u64, LedgerError> {
-        let (any_kind_revision, words) = read_revisions(self.tables())?;
-        let of_kinds =
-            revisions_in(&words).filter(|(prefix, _)| kinds.iter().any(|kind| kind.prefix() == *prefix));
-        Ok(of_kinds.map(|(_, revision)| revision).fold(any_kind_revision, u64::max))
+        // The first value is the last command that may have changed any kind, so it is a lower bound. The text lists
+        // the later revisions of single kinds as `PREFIX=NUMBER`.
+        let (any_kind_revision, revisions_text) = read_revisions(self.tables())?;
+        let kind_revisions = revisions_in(&revisions_text)
+            .filter(|(prefix, _)| kinds.iter().any(|kind| kind.prefix() == *prefix));
+        Ok(kind_revisions.map(|(_, revision)| revision).fold(any_kind_revision, u64::max))
     }
 
     /// The value of one row.

@@ -1,4 +1,4 @@
-//! Verifies an encrypted layer once, and decrypts any part of it while it is sent.
+//! Verifies an encrypted layer once, and decrypts any range of the layer while that range is sent to a client.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ pub(crate) struct Layer {
     pub(crate) expected: Option<Digest>,
 }
 
-/// All that the result of a verification depends on: ciphertext, HMAC, key and expected digest.
+/// The cache key of a verification, with all of its inputs: the ciphertext's digest, the HMAC, the layer's key and the
+/// expected digest.
 pub(crate) type LayerId = (Digest, [u8; 32], LayerKey, Option<Digest>);
 
 impl Layer {
@@ -32,7 +33,7 @@ impl Layer {
     }
 
     /// Reads the whole layer, verifies its HMAC and digest, and returns the decrypted digest. The outer error means
-    /// that reading failed, the inner one that the verification failed.
+    /// that reading failed, and the inner error means that the verification failed.
     pub(crate) async fn read_all(
         &self,
         runtime: &Runtime,
@@ -53,6 +54,7 @@ impl Layer {
                 offset += piece.len() as u64;
                 pieces.push(piece);
             }
+            // Compute the HMAC of the ciphertext and the digest of the plaintext in parallel.
             let ciphertext = pieces.clone();
             let key = self.key.clone();
             let authenticate = move || {
@@ -91,6 +93,7 @@ impl Layer {
     }
 }
 
+/// Decrypts bytes that start at `offset` in the layer.
 fn decrypt(key: &LayerKey, offset: u64, ciphertext: &[u8]) -> Bytes {
     let mut bytes = BytesMut::from(ciphertext);
     key.apply(offset, &mut bytes);

@@ -1,4 +1,8 @@
 //! Deletes everything in a repository: what this node stores, and then what other members of a swarm store.
+//!
+//! A *swarm* is a group of nodes (*members*) that each keep their own metadata and exchange changes. A deletion reaches
+//! the other members as a *tombstone*: a change without a target. A *stamp* (a time and a node id) orders the changes
+//! of a tag or digest.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +16,7 @@ use futures_util::future::join_all;
 
 use super::Deleter;
 
-/// The number of concurrent deletes in one repository, which share syncs of the journal.
+/// The number of concurrent deletes in one repository. Concurrent deletes share disk syncs of the metadata journal.
 const DELETED_AT_ONCE: usize = 64;
 
 /// The pause before the deletion is retried for content that another member has kept.
@@ -33,23 +37,26 @@ pub struct Removed {
 struct Removal<'a> {
     deleter: &'a Deleter,
     repository: &'a RepositoryName,
-    /// This node, if other members may store the repository.
+    /// This node's identity in its swarm. `None` outside a swarm and for a mirrored repository; only this node's
+    /// content is deleted then.
     member: Option<Member>,
     /// When the request must end, by the monotonic clock.
     until: Duration,
     manifests: BTreeSet<Digest>,
     blobs: BTreeSet<Digest>,
-    /// Content that another member has listed again after its deletion.
+    /// A manifest or blob that another member still lists although it already has a tombstone.
     kept: Option<Digest>,
 }
 
 impl Deleter {
-    /// Deletes everything in a repository; stops after about `limit`. Deletes nothing if it has an immutable tag.
+    /// Deletes everything in a repository; stops after about `limit`. Deletes nothing if the repository has an
+    /// immutable tag.
     pub fn delete_repository<'a>(
         &'a self,
         repository: &'a RepositoryName,
         limit: Duration,
     ) -> BoxFuture<'a, Result<Removed, Error>> {
+        // Give everything that this request deletes the same time, so that the recycle bin treats it as one deletion.
         let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
         Box::pin(deletion.run(async move {
             self.local.writable()?;
@@ -129,8 +136,8 @@ impl Removal<'_> {
         if !blobs.is_empty() {
             let results = join_all(blobs.iter().map(|digest| deleter.unlink_blob(repository, digest))).await;
             let unlinked = deleted(blobs, results)?;
-            // A push may upload its layers here and send its manifest to another member. The tombstones make that
-            // member refuse the manifest.
+            // A push may upload its layers here and send its manifest to another member. Write tombstones for the
+            // deleted layers, so that the other member refuses that manifest.
             if let Some(member) = self.member
                 && !unlinked.is_empty()
             {
@@ -160,6 +167,7 @@ impl Removal<'_> {
                 self.kept = digests.first().cloned();
             }
         }
+        // A new tombstone is progress. Without progress, pause before the caller asks the members again.
         if has_new_tombstone {
             self.kept = None;
         } else if !found.is_empty() {
@@ -187,7 +195,8 @@ impl Removal<'_> {
             has_new_tombstone |= is_new;
             let now_ms = local.runtime.clock.unix_ms();
             let earliest_ms = match Actor::deletion_ms(now_ms) {
-                // Use the time of the whole deletion: the bins of other members group manifests by their stamps.
+                // Use the time at which the repository's deletion began, because the recycle bins of other members
+                // group manifests by their stamps.
                 Some(deletion_ms) if is_new && kind == ReferenceKind::Manifest => deletion_ms,
                 _ => now_ms + 1,
             };
@@ -202,7 +211,8 @@ impl Removal<'_> {
     }
 }
 
-/// The items of `asked` that were deleted. Content that was already gone is no error.
+/// Returns the items of `asked` that were deleted, given one result for each item. An item that was already gone is
+/// skipped.
 fn deleted<T>(asked: Vec<T>, results: Vec<Result<(), Error>>) -> Result<Vec<T>, Error> {
     let mut deleted = Vec::new();
     for (item, result) in asked.into_iter().zip(results) {

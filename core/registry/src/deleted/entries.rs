@@ -1,4 +1,9 @@
-//! Merges the bin entries of all members, and separates the deleted images from their platforms and referrers.
+//! Merges the recycle bin entries of all members (nodes) of a registry, and lists the deleted images. Platform
+//! manifests and referrers that were deleted with an image are not listed separately.
+//!
+//! A *stamp* is the timestamp with which a change is replicated to other members. It can be later than the real time of
+//! a deletion, because it must be later than the push. A *part* is a platform manifest or referrer of a deleted
+//! manifest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +19,7 @@ type ManifestKey = (RepositoryName, Digest);
 /// Replaces the stamps in entries with the real times of their deletions.
 ///
 /// Other members know a deletion only by its stamp. The deleting member's `BinContent::Stamp` entries map stamps to
-/// deletion times, and are removed here.
+/// deletion times. This function uses those entries, and removes them from the list.
 pub(super) fn restore_times(entries: &mut Vec<BinEntry>) {
     let mut times = BTreeMap::new();
     entries.retain(|entry| {
@@ -31,14 +36,16 @@ pub(super) fn restore_times(entries: &mut Vec<BinEntry>) {
     }
 }
 
-/// One entry for each deleted tag, manifest and part.
+/// The entries for deleted tags, manifests and parts, without duplicates. They are grouped by repository and manifest
+/// digest.
 #[derive(Default)]
 pub(super) struct Entries(BTreeMap<ManifestKey, Vec<BinEntry>>);
 
 impl Entries {
-    /// Adds an entry. Of two entries for the same item, the one from the member that accepted the deletion wins, or
-    /// else the later one. Other members know only the stamps of the single tags and manifests, which can differ within
-    /// one deletion.
+    /// Adds an entry, unless a better entry for the same item exists.
+    ///
+    /// The entry from the member that accepted the deletion (the entry without a stamp) is best, because other members
+    /// know only the stamps, which can differ within one deletion. Otherwise the later entry wins.
     pub(super) fn add(&mut self, entry: BinEntry) {
         let rank = |entry: &BinEntry| (entry.time.stamp_ms.is_none(), entry.time.deleted_ms());
         let known = self.0.entry((entry.repository.clone(), entry.digest.clone())).or_default();
@@ -57,7 +64,7 @@ impl Entries {
         self.0.get(&(repository.clone(), digest.clone())).map_or(&[], Vec::as_slice)
     }
 
-    /// The subject of a signature or another referrer, if both were deleted together.
+    /// If `entry` is a signature or another referrer that was deleted together with its subject, returns the subject.
     fn deleted_with(&self, entry: &BinEntry) -> Option<Digest> {
         let subject = match &entry.content {
             BinContent::Tag { tag, .. } => signature_subject(tag)?,
@@ -68,7 +75,8 @@ impl Entries {
         self.of(&entry.repository, &subject).iter().any(is_together).then_some(subject)
     }
 
-    /// Whether a manifest is listed under one of its tags, or was deleted with or before its index.
+    /// Whether a manifest needs no listing of its own: either it is listed under one of its tags, or it was deleted
+    /// with or before its index.
     fn is_covered(&self, manifest: &BinEntry) -> bool {
         let deleted_ms = manifest.time.deleted_ms();
         self.of(&manifest.repository, &manifest.digest).iter().any(|other| match other.content {
@@ -101,11 +109,13 @@ impl Entries {
         images
     }
 
-    /// The signatures and other referrers of one repository, by the manifest with which they were deleted.
+    /// The deleted signatures and other referrers, grouped by the subject with which they were deleted. All entries
+    /// must belong to one repository.
     pub(super) fn attachments(&self) -> BTreeMap<Digest, Vec<DeletedImage>> {
         let mut attached = BTreeMap::<Digest, Vec<DeletedImage>>::new();
         for entry in self.all() {
             if let Some(subject) = self.deleted_with(entry) {
+                // The grace period is left at 0, because the expiry time of a referrer is not used.
                 attached.entry(subject).or_default().push(image(entry, 0));
             }
         }
@@ -123,7 +133,8 @@ impl Entries {
     }
 }
 
-/// Whether two entries of one manifest are about the same tag, or else have the same kind of content.
+/// Whether two entries of one manifest describe the same item. Tag entries must name the same tag; other entries only
+/// need to be of the same kind.
 fn is_same_item(existing: &BinContent, new: &BinContent) -> bool {
     match (existing, new) {
         (BinContent::Tag { tag: existing_tag, .. }, BinContent::Tag { tag: new_tag, .. }) => {
@@ -133,6 +144,7 @@ fn is_same_item(existing: &BinContent, new: &BinContent) -> bool {
     }
 }
 
+/// Describes an entry as a deleted image. `grace_ms` is how long the bin keeps entries.
 fn image(entry: &BinEntry, grace_ms: u64) -> DeletedImage {
     let (tag, pushed_ms) = match &entry.content {
         BinContent::Tag { tag, pushed_ms } => (Some(tag.clone()), *pushed_ms),

@@ -1,4 +1,8 @@
 //! Sends a query to the recycle bins of this node and of the other members, and answers the queries of other members.
+//!
+//! Members are the nodes of a swarm or cluster. In a *swarm*, each member has its own ledger (metadata store), and so
+//! its own bin entries. The members of a *cluster* replicate one ledger. Storage members keep replicas of content;
+//! cache members do not.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The kind of the queries between members.
+/// The name that identifies recycle bin queries among all queries between members.
 pub(crate) const KIND: &str = "bin";
 
 /// The number of entries in one response: about 1 MB.
@@ -25,8 +29,9 @@ const PAGE: usize = 3_000;
 /// The maximum number of entries in a whole list: about 200 MB.
 const ENTRIES_MAX: usize = 500_000;
 
-/// The number of members that are asked concurrently, and the timeout for each.
+/// The number of members that are asked concurrently.
 const MEMBERS_AT_ONCE: usize = 64;
+/// The timeout for one query to one member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
@@ -51,10 +56,12 @@ enum Question {
 #[derive(Serialize, Deserialize)]
 struct Page {
     entries: Vec<BinEntry>,
+    /// The `after` of the query for the next page; `None` on the last page.
     next: Option<String>,
 }
 
-/// Queries the bins of all members. Methods return the responses, and the members that gave none, each with the reason.
+/// Queries the bins of all members. Besides its result, each query method returns the members that did not answer, as
+/// `NAME: REASON`.
 pub(crate) struct BinMembers {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -134,7 +141,8 @@ impl BinMembers {
         Ok((answers.into_iter().flatten().find_map(verified), missing))
     }
 
-    /// Links blobs to their repository again on each member that has them. Returns the blobs that some member has.
+    /// Links blobs to their repository again on each member that still stores those blobs. Returns the blobs that some
+    /// member has.
     pub(super) async fn relink(
         &self,
         repository: &RepositoryName,
@@ -153,6 +161,8 @@ impl BinMembers {
         Ok((linked, missing))
     }
 
+    /// Purges deleted images on every member. `None` for `images` selects the repository's whole bin. `parts` are the
+    /// manifests and blobs that are known to belong to the images.
     pub(super) async fn purge(
         &self,
         repository: &RepositoryName,
@@ -172,9 +182,10 @@ impl BinMembers {
         Ok((answers, missing))
     }
 
+    /// The other members that may have content of the repository.
     fn others(&self, repository: &RepositoryName) -> Vec<Worker> {
         let mut members = self.jobs.workers().others;
-        // Keep unreachable members: which repositories they share is unknown.
+        // Keep unreachable members in the list, because this node cannot tell which repositories it shares with them.
         members.retain(|member| !member.is_reachable || self.jobs.shares_with(&member.id, repository));
         members
     }
@@ -250,7 +261,8 @@ impl BinMembers {
                 json!(self.local_bin.relink(&repository, &blobs).await?)
             }
             Question::Purge { repository, images, parts, deleted_ms } => {
-                // A member that has only pulled the image does not know of its deletion yet.
+                // Fetch the latest changes first. If this node has only pulled the image, it may not know of the
+                // deletion yet.
                 if self.local.view()?.repository_exists(&repository)? {
                     self.fetcher.names.refresh_list(&repository).await?;
                 }

@@ -1,4 +1,5 @@
-//! Brings deleted images back. Each is pushed again, so quotas, the trust policy and replication apply as to any push.
+//! Restores deleted images from the recycle bin. Each image is pushed again, so quotas, the trust policy and
+//! replication apply as they do to any push.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,18 +23,19 @@ pub struct Restored {
     pub images: Vec<DeletedImage>,
     /// Images whose tag points to another image by now. The tag is left as it is.
     pub replaced: Vec<DeletedImage>,
-    /// Images of which a manifest or layer is gone.
+    /// Images that could not be restored, because a manifest or layer is gone.
     pub lost: Vec<DeletedImage>,
     /// Restored tags that the retention rule of the repository will remove again.
     pub expiring: Vec<Tag>,
-    /// The number of images of other deletions that stay in the bin of the repository.
+    /// The number of images that the request did not select. They stay in the repository's bin.
     pub others: usize,
 }
 
 impl Bin {
     /// Restores the images that the selected deletions removed from a repository, or only the image `reference`.
     ///
-    /// [`Error::ManifestUnknown`] if the bin has no such image. After any other error, a retry continues the restore.
+    /// Fails with [`Error::ManifestUnknown`] if the bin has no such image. After any other error, a retry continues the
+    /// restore.
     pub fn restore<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -87,7 +89,7 @@ fn choose(all: &[DeletedImage], reference: Option<&Reference>, deletions: Deleti
         Deletions::Since(time_ms) => time_ms..=u64::MAX,
     };
     chosen.retain(|image| times.contains(&image.deleted_ms));
-    // A tag that was deleted several times gets its last image.
+    // If a tag was deleted several times, keep only the image of the latest deletion.
     let mut seen = BTreeSet::new();
     chosen.retain(|image| seen.insert(image.reference().to_string()));
     chosen.sort_by_key(|image| image.pushed_ms);
@@ -106,8 +108,8 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// Restores one image. [`Error::TagChanged`] if its tag points to another image by now; the manifest is then
-    /// restored only if `also_without_tag` is set.
+    /// Restores one image. Fails with [`Error::TagChanged`] if its tag now points to another image. In that case the
+    /// manifest is restored, untagged, only if `also_without_tag` is set.
     fn restore_image<'b>(
         &'b mut self,
         image: &'b DeletedImage,
@@ -164,14 +166,14 @@ impl Restore<'_> {
         self.link_blobs(&blobs).await?;
         for platform in &platforms {
             match self.restore_untagged(&platform.digest, depth + 1).await {
-                // An index may have been pushed with only some of its platforms.
+                // Skip an unknown platform, because an index may have been pushed with only some of its platforms.
                 Ok(()) | Err(Error::ManifestUnknown) => {}
                 Err(error) => return Err(error),
             }
         }
         for attachment in self.attachments.remove(digest).unwrap_or_default() {
             match self.restore_image(&attachment, false, depth + 1).await {
-                // The image has newer signatures.
+                // `TagChanged` is no failure: it means that the signature tag points to newer signatures.
                 Ok(()) | Err(Error::TagChanged) => {}
                 Err(error) => return Err(error),
             }
@@ -179,6 +181,8 @@ impl Restore<'_> {
         Ok(manifest)
     }
 
+    /// Adds the blobs of a manifest to the repository again, within its quotas. No data is copied for a blob that a
+    /// member (a node of the registry) still stores.
     async fn link_blobs(&self, blobs: &[ReferenceFact]) -> Result<(), Error> {
         if blobs.is_empty() {
             return Ok(());
@@ -198,14 +202,15 @@ impl Restore<'_> {
         }
         drop(view);
         if new_bytes > 0 {
-            // Relink the blobs that are still here first, or the quota check would release them to make room.
+            // First relink the blobs that the repository still has. Otherwise the quota check would release those blobs
+            // to make room.
             members.local_bin.relink(repository, &linked).await?;
             pusher.quotas.check(repository, new_bytes, new_bytes).await?;
         }
         let (found, missing) = members.relink(repository, &digests).await?;
         pusher.quotas.added(repository, new_bytes);
         for blob in blobs.iter().filter(|blob| !blob.foreign && !found.contains(&blob.digest)) {
-            // No member has the blob, but a source may serve it in place.
+            // No member has the blob. Try to copy it from an external source that may still serve it.
             match pusher.replicas.replicate_blob(self.context, &blob.digest).await {
                 Err(Error::BlobUnknown) if !missing.is_empty() => return Err(unknown(&missing)),
                 copied => copied?,

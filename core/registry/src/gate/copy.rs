@@ -1,4 +1,7 @@
 //! Copies an image from one repository to another. Blobs are linked, not copied.
+//!
+//! A `Gate` checks the caller's permissions and the trust policy before it reads content. A *source* is another place
+//! that has content: an upstream registry, a container engine or another node.
 
 use dockless_access::Action;
 use dockless_fetch::RequestContext;
@@ -14,21 +17,23 @@ use super::Gate;
 /// The maximum depth of nested indexes.
 const DEPTH_MAX: usize = 3;
 
-/// What becomes of the image that is copied.
+/// What happens to the original image after the copy. This decides whether quotas are checked for each blob.
 #[derive(Clone, Copy)]
 pub(super) enum Original {
-    /// The copy must fit the quotas of its repository.
+    /// The original stays, so the copy must fit the quotas of the target repository.
     Stays,
-    /// A rename has checked the quotas for the whole repository. One that covers both names would count it twice here.
+    /// The original is deleted, as in a rename, which has already checked the quotas for the whole repository.
+    ///
+    /// A check here would count the image twice in a quota that covers both the old and the new name.
     IsDeleted,
 }
 
 impl<'a> Gate<'a> {
-    /// Adds a manifest of `from` to `repository`, with everything that it references and its signatures. What only
-    /// sources have is fetched first.
+    /// Copies a manifest from the repository `from` to `repository`, with its signatures and everything that it
+    /// references. Content that only sources have is fetched first.
     ///
-    /// [`Error::ManifestUnknown`] if `from` does not have the manifest, [`Error::Denied`] if the caller could not pull
-    /// all of it.
+    /// Fails with [`Error::ManifestUnknown`] if `from` does not have the manifest, and with [`Error::Denied`] if the
+    /// caller may not pull the whole image.
     pub fn copy_manifest(
         self,
         from: &'a RequestContext,
@@ -38,7 +43,7 @@ impl<'a> Gate<'a> {
         self.copy_image(from, repository, digest, Original::Stays)
     }
 
-    /// As [`Gate::copy_manifest`], also for a rename.
+    /// Like [`Gate::copy_manifest`], but `original` says whether the copy is part of a rename.
     pub(super) fn copy_image(
         self,
         from: &'a RequestContext,
@@ -61,6 +66,7 @@ impl<'a> Gate<'a> {
 }
 
 struct ImageCopy<'a> {
+    /// The gate through which the repository `from` is read.
     source: Gate<'a>,
     from: &'a RequestContext,
     repository: &'a RepositoryName,
@@ -68,7 +74,8 @@ struct ImageCopy<'a> {
 }
 
 impl ImageCopy<'_> {
-    /// Checks all manifests of an image first, so that a refused copy changes nothing.
+    /// Applies the trust policy to all manifests of an image that this node has. Runs before the copy, so that a
+    /// refused copy changes nothing.
     async fn check_all(&self, digest: &Digest) -> Result<(), Error> {
         let mut manifests = Vec::new();
         let view = self.source.registry.local.view()?;
@@ -127,17 +134,18 @@ impl ImageCopy<'_> {
                 require_references: is_complete || registry.settings().require_blobs,
             };
             registry.pusher.commit(put).await?;
+            // Copy the manifests that contain the image's signatures, with their tags.
             let Some(levels_left) = levels_left.checked_sub(1) else { return Ok(()) };
-            for (holder, tag) in registry.views.reader.signature_holders(from, &digest)? {
-                match self.copy(holder.clone(), levels_left).await {
-                    // Skip a signature that only other members have, and a refused image that poses as a signature.
+            for (signature, tag) in registry.views.reader.signature_holders(from, &digest)? {
+                match self.copy(signature.clone(), levels_left).await {
+                    // Skip a signature that only other nodes have. Also skip a refused image that poses as a signature.
                     Err(Error::ManifestUnknown | Error::Denied(_)) => continue,
                     copied => copied?,
                 }
                 if let Some(tag) = tag
                     && registry.local.view()?.tag(repository, &tag)?.is_none()
                 {
-                    registry.pusher.set_tag(repository, &tag, &holder).await?;
+                    registry.pusher.set_tag(repository, &tag, &signature).await?;
                 }
             }
             Ok(())

@@ -1,4 +1,5 @@
-//! Decides whether a tag is up to date, and what a client gets if the image last pushed to it is out of reach.
+//! Decides whether a tag is up to date (its *currency*), and what a client gets if the tag's newest image is only on a
+//! member (another node of the registry) that is unreachable.
 
 use std::time::Duration;
 
@@ -10,8 +11,10 @@ use dockless_runtime::{BoxFuture, timeout};
 
 use super::Gate;
 
-/// How long after its arrival a pull waits for the member with the newest image. Clients give up after 30 seconds.
+/// How long a pull waits for the member that has the newest image, counted from the start of the request. Clients give
+/// up after 30 seconds.
 const AWAITED_FOR: Duration = Duration::from_secs(15);
+/// The polling interval during that wait.
 const ASKED_EVERY: Duration = Duration::from_secs(2);
 
 /// What a read of a tag gets.
@@ -21,14 +24,14 @@ pub enum Currency {
     Current,
     /// The newest image that this node knows; a newer one may exist.
     Unconfirmed(Doubt),
-    /// This earlier image, because the member with the newest one has been away for long.
+    /// The given earlier image, because the member that has the newest image has been unreachable for a long time.
     Previous(Digest),
-    /// Nothing: a newer image is known, and out of reach.
+    /// No image, because a newer image is known to exist but is unreachable.
     Refused(Superseded),
 }
 
 impl Currency {
-    /// The argument of [`Gate::with_stand_in`].
+    /// The image to serve instead of the tag's newest image, if any. Pass it to [`Gate::with_stand_in`].
     #[must_use]
     pub fn stand_in(&self) -> Option<&Digest> {
         match self {
@@ -37,7 +40,7 @@ impl Currency {
         }
     }
 
-    /// Why the response must be marked as possibly outdated, if it must.
+    /// The reason to mark the response as possibly outdated; `None` if the response needs no such mark.
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {
         match self {
@@ -49,8 +52,8 @@ impl Currency {
 }
 
 impl<'a> Gate<'a> {
-    /// Updates a tag from the other members or the upstream registry. A pull waits a while for a member that alone has
-    /// the newest image.
+    /// Updates a tag from the other members or the upstream registry. If only an unreachable member has the newest
+    /// image, a pull waits a while for that member.
     pub fn currency(
         self,
         context: &'a RequestContext,
@@ -65,12 +68,14 @@ impl<'a> Gate<'a> {
             let began = clock.monotonic();
             let freshness = registry.resolver().refresh(repository, reference).await?;
             if let Some(mut superseded) = registry.contents().superseded(repository, tag).await? {
-                // Check the permission first: a refusal reveals a member and a digest.
+                // Check the permission first: a refusal reveals the name of a member and a digest.
                 self.require_any(repository)?;
+                // A client that copies, tags or signs the image must never get an earlier image instead.
                 if tag_use == TagUse::Write {
                     return Ok(Currency::Refused(superseded));
                 }
                 loop {
+                    // The member has been away for so long that pulls fall back to the previous image.
                     if superseded.is_overdue {
                         return Ok(Currency::Previous(superseded.previous));
                     }

@@ -1,8 +1,11 @@
 //! Serves the encrypted images of a repository decrypted, under the name `decrypted/REPOSITORY`.
 //!
-//! Nothing decrypted is stored, linked or cached where other operations look, so nothing that reads the ledger, the
-//! blob store or the sources can pass it on. Each request reads the encrypted manifest again, so deletions and
-//! policies apply at once.
+//! Decrypted content is kept only in a separate in-memory cache. Code that reads the ledger (the metadata store), the
+//! blob store or other registries therefore cannot pass it on. Each request reads the encrypted manifest again, so
+//! deletions and policies apply at once.
+//!
+//! Decryption changes digests. An *origin* of a decrypted digest is an encrypted manifest whose decrypted form has or
+//! references that digest. A `Gate` checks the caller's permissions and the trust policy before it reads content.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -29,7 +32,8 @@ use crate::settings::DecryptionRule;
 /// What the names of decrypted repositories begin with.
 pub const DECRYPTED_PREFIX: &str = crate::access::Namespace::Decrypted.prefix();
 
-/// The time limit of a search, below the 30 seconds that containerd waits for a response.
+/// The time limit for searching a repository for an origin. It is below the 30 seconds that containerd waits for a
+/// response.
 const SEARCH_MAX: Duration = Duration::from_secs(20);
 
 /// The number of manifests that are read from the ledger at once.
@@ -48,7 +52,7 @@ enum Wanted {
 struct Found {
     /// The encrypted manifest.
     origin: Digest,
-    /// `None` for a manifest, and for a blob that is not encrypted, such as the configuration.
+    /// The encrypted layer. `None` for a manifest, and for a blob that is not encrypted, such as the configuration.
     layer: Option<Arc<Layer>>,
 }
 
@@ -62,8 +66,8 @@ struct Rejected {
     failure: Option<Error>,
 }
 
-/// The decrypted form of a repository. Reads pass the gate of the encrypted repository; the caller checks that the user
-/// may see plain text.
+/// The decrypted form of a repository. Reads go through the gate of the encrypted repository. The calling code must
+/// check that the user may see the plaintext.
 pub struct Decrypted<'a> {
     gate: Gate<'a>,
     registry: &'a Registry,
@@ -86,7 +90,8 @@ impl Registry {
 }
 
 impl<'a> Gate<'a> {
-    /// As [`Registry::encrypted_repository`]. Nothing is decrypted for other members.
+    /// Like [`Registry::encrypted_repository`], but always `None` for requests from other nodes, which get nothing
+    /// decrypted.
     #[must_use]
     pub fn encrypted_repository(self, name: &RepositoryName) -> Option<RepositoryName> {
         if self.is_for_member() { None } else { self.registry.encrypted_repository(name) }
@@ -112,7 +117,7 @@ impl Decrypted<'_> {
 
     /// A decrypted manifest, by tag or by its own digest. Counts as a pull of the encrypted one.
     ///
-    /// [`Error::Denied`] with the cause if it cannot be decrypted.
+    /// Fails with [`Error::Denied`], which names the cause, if the manifest cannot be decrypted.
     pub fn manifest<'a>(
         &'a self,
         reference: &'a Reference,
@@ -125,7 +130,7 @@ impl Decrypted<'_> {
         })
     }
 
-    /// The tag or digest in the encrypted repository.
+    /// Translates a tag or digest of the decrypted repository into the corresponding one of the encrypted repository.
     pub(crate) async fn encrypted_reference(&self, reference: &Reference) -> Result<Reference, Error> {
         let Reference::Digest(digest) = reference else { return Ok(reference.clone()) };
         let found = self.find(digest, Wanted::Manifest).await?.ok_or(Error::ManifestUnknown)?;
@@ -186,8 +191,8 @@ impl Decrypted<'_> {
         Ok(Some(Ok(Found { origin, layer })))
     }
 
-    /// Tries the encrypted manifests that are cached as origins of a digest. Images share layers, and the policy may
-    /// serve only one of the images.
+    /// Tries the encrypted manifests that are cached as origins of a digest. There can be several, because images share
+    /// layers, and the trust policy may allow only one of those images.
     async fn try_origins(&self, digest: &Digest, wanted: Wanted, rejected: &mut Rejected) -> Option<Found> {
         for origin in self.cache().origins(&self.context.repository, digest) {
             if !rejected.tried.insert(origin.clone()) {
@@ -235,8 +240,10 @@ impl Decrypted<'_> {
         }
     }
 
-    /// Decrypts the manifests of the repository until one serves `digest`. Clients ask for digests that this node has
-    /// not seen after a restart, behind a load balancer, or if they have pinned one.
+    /// Decrypts the manifests of the repository until one serves `digest`.
+    ///
+    /// A search is needed when no origin of the digest is cached. That happens after a restart, behind a load balancer,
+    /// or when a client has pinned a digest.
     async fn search(
         &self,
         digest: &Digest,
@@ -250,7 +257,8 @@ impl Decrypted<'_> {
         let mut last_tag = None::<String>;
         let mut last_manifest = None;
         loop {
-            // A tag that another member set can point to a manifest that is not here yet.
+            // List the targets of tags as well as the stored manifests, because a tag that another node has set can
+            // point to a manifest that is not here yet.
             let page: Vec<Digest> = {
                 let view = self.registry.views.stored.view()?;
                 let tags = view.tags(repository, last_tag.as_deref(), SEARCH_PAGE)?;
@@ -268,6 +276,7 @@ impl Decrypted<'_> {
                         format!("{repository} has too many images to find {digest} in time: pull by tag");
                     return Err(Error::Unavailable(why));
                 }
+                // Decrypting caches the candidate as an origin of its digests, where `try_origins` finds it below.
                 let decrypted = match self.encrypted(&candidate).await {
                     Ok(encrypted) => self.decrypt(encrypted, 0).await,
                     Err(error) => Err(error),
@@ -343,7 +352,8 @@ impl Decrypted<'_> {
             return Ok(known);
         }
         let image = Arc::new(self.decrypt_image(encrypted).await?);
-        // The cost is a multiple of the manifest's size, because the key packets are kept as text and as bytes.
+        // Estimate the memory use as three times the manifest's size, because the wrapped layer keys are kept both as
+        // text and as bytes.
         self.cache().images.insert_with_cost(id, image.clone(), 3 * encrypted.bytes.len() as u64);
         Ok(image)
     }

@@ -1,4 +1,8 @@
-//! Deltas between layers. A delta reveals both of its layers, so the caller must be allowed to read both.
+//! Serves and applies binary deltas, which rebuild a layer from a similar *base* layer. A delta consists of *windows*,
+//! each of which rebuilds one range of the layer.
+//!
+//! A delta reveals the content of both layers, so the caller must be allowed to read both. A `Gate` checks the caller's
+//! permissions and the trust policy before it reads content.
 
 use bytes::Bytes;
 use dockless_delta::Window;
@@ -10,11 +14,13 @@ use dockless_store::UploadId;
 
 use super::Gate;
 
-/// The maximum number of similar layers that are listed. Another registry may be many releases behind.
+/// The maximum number of similar layers that are listed. The limit is generous, because the registry that asks may only
+/// have a much older version of the image.
 const SIMILAR_MAX: usize = 32;
 
 impl<'a> Gate<'a> {
-    /// A part of the delta to a layer from one of `bases`, for another node.
+    /// Answers another node's request for a delta that rebuilds the layer `digest` from one of `bases`. Returns a part
+    /// of the delta, for the layer's bytes from `offset` on.
     pub fn delta(
         self,
         context: &'a RequestContext,
@@ -47,7 +53,7 @@ impl<'a> Gate<'a> {
     }
 
     /// Applies consecutive delta windows to a base layer of the repository, and appends the result to an upload.
-    /// Returns the size of the upload, whose digest is checked when it is finished.
+    /// Returns the new size of the upload. The digest is checked only when the upload is finished.
     pub fn append_delta(
         self,
         context: &'a RequestContext,
@@ -71,6 +77,7 @@ impl<'a> Gate<'a> {
             }
             let first = &windows[0];
 
+            // The base must be a layer that the caller may read, and to which a delta can be applied.
             let base = self.readable(context, Digest::parse(&first.base).ok().as_slice()).await?.pop();
             let base = base.filter(|base| matches!(deltas.patchable_size(repository, base), Ok(Some(_))));
             let base = base.ok_or_else(|| invalid("the base of the delta is not available"))?;

@@ -1,4 +1,8 @@
 //! Reads parts of images (files, ranges and layer indexes) without downloading whole layers.
+//!
+//! A *layer index* allows a layer to be read in *spans*: ranges that can be decompressed separately. It is unrelated to
+//! an image index, which lists platforms. A `Gate` checks the caller's permissions and the trust policy before it reads
+//! content.
 
 use std::path::PathBuf;
 
@@ -15,12 +19,12 @@ use dockless_trust::encryption::{self, CONFIG_BYTES_MAX};
 use super::{Currency, Gate};
 use crate::layers::is_image_config;
 
-/// The most layers of an image. Engines allow 128.
+/// The maximum number of layers in an image. Container engines allow 128.
 const LAYERS_MAX: usize = 256;
 
 impl<'a> Gate<'a> {
-    /// Finds an image; from an index, picks the entry for `architecture` or for this machine. Counts as a pull.
-    /// `decrypted/NAME` resolves to the encrypted image itself.
+    /// Finds an image; from an image index, picks the entry for `architecture` (by default, this machine's). Counts as
+    /// a pull. The name `decrypted/NAME` resolves to the encrypted image in `NAME`.
     pub fn resolve_image(
         self,
         context: &'a RequestContext,
@@ -34,6 +38,8 @@ impl<'a> Gate<'a> {
                 None => (context, reference.clone()),
             };
             self.require(&context.repository, self.permission)?;
+            // Fail if the tag's newest image is unreachable. `TagUse::Write` rules out the fallback to an earlier
+            // image.
             if let Currency::Refused(superseded) = self.currency(context, &reference, TagUse::Write).await? {
                 return Err(superseded.into());
             }
@@ -78,8 +84,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Opens the layers of an image from [`Gate::resolve_image`]. The caller checks that the user may see an encrypted
-    /// image decrypted.
+    /// Opens the layers of an image from [`Gate::resolve_image`]. For an encrypted image, the calling code must check
+    /// that the user may see the plaintext.
     pub fn open_image(
         self,
         context: &'a RequestContext,
@@ -116,7 +122,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// A layer that this node does not store, read span by span; `None` if it is here or has no index.
+    /// Opens a remote layer so that it is fetched span by span. `None` if this node stores the layer or is downloading
+    /// it, or if the layer has no index.
     pub fn blob_in_spans(
         self,
         context: &'a RequestContext,
@@ -137,7 +144,8 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// The index or the read order of a layer, for a node that mirrors this one.
+    /// Returns the index of a layer, or the order in which containers have read its spans, to a node that mirrors this
+    /// one.
     pub fn layer_part(
         self,
         context: &'a RequestContext,
@@ -146,7 +154,7 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
         Box::pin(async move {
             self.admit_blob(context, digest).await?;
-            // Agents, guests and mirrors ask for parts only if they read layers lazily.
+            // Record that layer indexes are in demand: other nodes send this request only if they read layers lazily.
             self.registry.local.index_demand.note();
             let source = self.registry.layer_sources.of(context);
             self.registry.upkeep.layers.find_part(&source, digest, part).await?.ok_or(Error::BlobUnknown)

@@ -1,4 +1,7 @@
 //! Mounts: adding a blob of another repository without uploading it again.
+//!
+//! A `Gate` checks the caller's permissions and the trust policy before it reads content. The *ledger* is the node's
+//! metadata store. *Members* are the other nodes of a swarm or cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +18,11 @@ use dockless_runtime::{BoxFuture, timeout};
 use super::{Gate, Meaning, ReadBack};
 use crate::push::PutRequest;
 
-/// The maximum number of repositories that a mount without `from` checks. Thousands may have a base layer, and the
-/// caller may have access to few of them. A check takes about a microsecond, and finding none costs an upload.
+/// The maximum number of repositories whose permissions are checked for a mount without `from`.
+///
+/// Thousands of repositories may have the same base layer, and the caller may have access to only a few of them. The
+/// limit is high because a check takes about a microsecond, whereas the client must upload the blob if no repository is
+/// found.
 const SOURCES_MAX: usize = 2_000;
 
 /// The number of repositories that are read from the ledger at once.
@@ -25,15 +31,16 @@ const SOURCES_PAGE: usize = 200;
 /// The maximum number of repositories in which a mount without `from` applies the trust policy to the blob.
 const CANDIDATES_MAX: usize = 4;
 
-/// How long a mount waits for a blob of another member, before the client uploads it. Many proxies give up after a
-/// minute.
+/// How long a mount waits for a blob to be fetched from another member. After that, the client must upload the blob.
+/// Many proxies give up after a minute.
 const FETCHED_WITHIN: Duration = Duration::from_secs(30);
 
 impl<'a> Gate<'a> {
     /// Adds a blob of another repository to `repository`; returns whether that worked.
     ///
     /// The caller must be allowed to read the blob in `from`. Without `from`, the repositories that the caller may pull
-    /// from are searched. After `false` the client has to upload the blob, and learns nothing about whether it exists.
+    /// from are searched. After `false` the client has to upload the blob, and learns nothing about whether the blob
+    /// exists.
     pub fn mount(
         self,
         repository: &'a RepositoryName,
@@ -58,6 +65,8 @@ impl<'a> Gate<'a> {
         digest: &Digest,
         from: Option<&RepositoryName>,
     ) -> Result<bool, Error> {
+        // If the target already has the blob, no other repository is needed. `want_everywhere` protects the blob from
+        // garbage collection, because the client will not upload it.
         let is_in_target = self.registry.collector.want_everywhere(repository, digest).await.is_ok()
             && self.registry.local.view()?.blob(repository, digest)?.is_some();
         let candidates = match from {
@@ -84,9 +93,11 @@ impl<'a> Gate<'a> {
                 return Ok(false);
             }
         }
-        // If the file is missing, the client must upload it to repair it.
-        let owner = source.as_ref().unwrap_or(repository);
-        if !self.registry.local.has_file(digest).await? && !self.is_on_the_way(owner, digest).await {
+        // If the blob's file is missing, refuse the mount, so that the client's upload repairs the blob.
+        let repository_with_blob = source.as_ref().unwrap_or(repository);
+        if !self.registry.local.has_file(digest).await?
+            && !self.is_on_the_way(repository_with_blob, digest).await
+        {
             return Ok(false);
         }
         let Some(from) = source else { return Ok(true) };
@@ -150,13 +161,17 @@ impl<'a> Gate<'a> {
         if self.purpose == super::Purpose::Data { gate } else { gate.for_read_back(ReadBack::Everything) }
     }
 
-    /// Whether the caller may take a blob out of a repository. If that cannot be decided now, the client uploads it.
+    /// Whether the caller may take a blob out of a repository. Returns false if that cannot be decided now, so that the
+    /// client uploads the blob.
     async fn may_copy_blob(self, from: &RequestContext, digest: &Digest) -> bool {
         matches!(self.for_source().blob_refusal(from, digest).await, Ok(None))
     }
 
-    /// Like [`Gate::resolve`], for a client that checks whether it must upload a blob. A blob
-    /// of a mirrored image counts as existing if [`Gate::mount_meant`] will add it to the pushed repository.
+    /// Resolves a repository name like [`Gate::resolve`], for a client that checks whether it must upload a blob.
+    ///
+    /// A name such as `library/alpine` can mean either a repository of this node or a mirrored one. A blob of the
+    /// mirrored repository is reported as existing if [`Gate::mount_meant`] will later add it to the repository that
+    /// the client pushes to.
     pub fn resolve_for_pusher(
         self,
         context: &'a RequestContext,
@@ -168,14 +183,15 @@ impl<'a> Gate<'a> {
             };
             let upstream = RequestContext { repository, namespace: None, ..context.clone() };
             let exists = self.registry.local.view()?.repository_exists(&context.repository)?;
+            // `explicit` means that the client has named the upstream registry.
             let means_upstream = explicit || (!exists && self.may_mount_meant(&upstream, digest).await?);
             let meant = if means_upstream { upstream } else { context.clone() };
             self.check_meanings(context, vec![meant])
         })
     }
 
-    /// Mounts the blobs of a pushed manifest that [`Gate::resolve_for_pusher`] reported as existing, from the mirrored
-    /// repository into the pushed one.
+    /// Mounts blobs of a pushed manifest from the mirrored repository into the pushed repository. The client has not
+    /// uploaded these blobs, because [`Gate::resolve_for_pusher`] reported them as existing.
     pub fn mount_meant(
         self,
         context: &'a RequestContext,
@@ -205,20 +221,26 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Whether a manifest of a mirrored repository on this node references a blob, and the caller may take it.
+    /// Whether a blob may be mounted from a mirrored repository. A manifest that this node has in that repository must
+    /// reference the blob, and the caller must be allowed to copy the blob.
     async fn may_mount_meant(self, upstream: &RequestContext, digest: &Digest) -> Result<bool, Error> {
         let is_known = self.registry.local.view()?.referenced_by(&upstream.repository, digest)?.is_some();
         Ok(is_known && self.may_copy_blob(upstream, digest).await)
     }
 
-    /// Whether another node of the cluster has the file, so that this one will copy it.
-    async fn is_on_the_way(self, owner: &RepositoryName, digest: &Digest) -> bool {
+    /// Whether another node of the cluster has the file, in which case this node will copy the file.
+    async fn is_on_the_way(self, repository_with_blob: &RepositoryName, digest: &Digest) -> bool {
         self.registry.local.ledger.is_replicated()
-            && self.registry.fetcher.size(&RequestContext::by_owner(owner), digest).await.is_ok()
+            && self
+                .registry
+                .fetcher
+                .size(&RequestContext::by_owner(repository_with_blob), digest)
+                .await
+                .is_ok()
     }
 }
 
-/// The first repositories with the blob that the caller may pull from.
+/// Finds the first few repositories that have the blob and from which the caller may pull.
 fn find_sources(view: &View, caller: &Caller, digest: &Digest) -> Result<Vec<RepositoryName>, Error> {
     let mut after = None;
     for _ in 0..SOURCES_MAX / SOURCES_PAGE {

@@ -1,4 +1,5 @@
-//! Resolves the name in a request, together with the caller's permission for the result.
+//! Resolves the repository name in a request, and checks the caller's permission for the resolved repository. A `Gate`
+//! represents one caller's access to the registry.
 //!
 //! One repository has several spellings: a client may write `docker.io/you/app` as `you/app`. Permissions are for
 //! repositories, so a server that checked one spelling and read another would give private images away. Therefore:
@@ -7,8 +8,11 @@
 //! - Where another check has admitted a request, as for members and the clients of agents, the gate is bound to the
 //!   checked repository by [`Gate::only_for`]. It then takes names literally, and refuses every other repository.
 //!
-//! For example, a member that may read `you/app` gets 404 for it, although this node has `docker.io/you/app`. The
-//! member resolves its client's short name itself, and asks for the full name, which is checked separately.
+//! For example, suppose that this node has `docker.io/you/app`. A member that may read `you/app` and asks for that name
+//! gets 404. The member must resolve its client's short name itself and ask for the full name, whose permission is
+//! checked separately.
+//!
+//! A *member* is another node of the same swarm or cluster. An *agent* is a node that caches images for one machine.
 
 use dockless_access::Action;
 use dockless_fetch::{RequestContext, UpstreamName};
@@ -27,7 +31,8 @@ pub enum Meaning {
 }
 
 impl<'a> Gate<'a> {
-    /// Binds the gate to `repository`, to which the request's name has been resolved. An earlier binding stays.
+    /// Binds the gate to `repository`, to which the request's name has been resolved. A gate that is already bound
+    /// keeps its repository.
     #[must_use]
     pub fn only_for(self, repository: &'a RepositoryName) -> Self {
         Self { resolved: self.resolved.or(Some(repository)), ..self }
@@ -49,7 +54,7 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// The repository of another registry that a request may mean, whether or not somebody has pushed to its name.
+    /// The repository of an upstream registry that a request may mean, even if a local repository has the same name.
     #[must_use]
     pub fn upstream_name(self, asked: &RequestContext) -> Option<UpstreamName> {
         match self.resolved {
@@ -67,6 +72,7 @@ impl<'a> Gate<'a> {
         }
     }
 
+    /// Checks the caller's permission for each of the repositories (`meant`) that the request `asked` may mean.
     pub(super) fn check_meanings(
         self,
         asked: &RequestContext,
@@ -86,7 +92,8 @@ impl<'a> Gate<'a> {
                 meanings.push(Meaning::Readable(context));
                 continue;
             }
-            // Another member's mirror must not turn each unknown name into a forbidden one.
+            // Leave out a forbidden alternative that this node neither mirrors nor stores. Otherwise, as soon as
+            // another member mirrors a registry, every unknown name would be reported as forbidden.
             let is_here = self.registry.is_mirrored(repository)
                 || self.registry.local.view()?.repository_exists(repository)?;
             if is_as_asked || is_here || !has_alternative {
@@ -96,6 +103,7 @@ impl<'a> Gate<'a> {
         Ok(meanings)
     }
 
+    /// Fails if the gate is bound to a different repository.
     pub(super) fn require_resolved(self, repository: &RepositoryName) -> Result<(), Error> {
         match self.resolved {
             Some(resolved) if resolved != repository => {

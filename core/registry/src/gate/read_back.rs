@@ -1,4 +1,6 @@
 //! The exceptions from the trust policy that let a pusher read an image before it is signed or scanned.
+//!
+//! The trust policy refuses, for example, unsigned images. A `Gate` applies the policy to the reads of one caller.
 
 use std::time::Duration;
 
@@ -12,13 +14,14 @@ use crate::recent_pushes::Push;
 use crate::registry::Registry;
 use crate::session::Session;
 
-/// How long an engine may read the manifest that it pushed. buildx asks it for the digest right after the push.
+/// How long a container engine may read the manifest that it has pushed. buildx asks the engine for the digest right
+/// after the push.
 const READ_BACK_WITHIN: Duration = Duration::from_secs(60);
 
-/// The name of the only part in a push's `Session`.
+/// The key under which a push is recorded in its `Session` (short-lived state that the nodes of a registry share).
 const PUSHED: &str = "pushed";
 
-/// The parts of a refused image that a caller with push permission reads.
+/// The parts of a refused image that a caller with push permission may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadBack {
     /// The manifests, to tag the image or to list it in an index. No engine can complete a pull with them alone.
@@ -40,6 +43,7 @@ impl ReadBack {
 }
 
 impl Push {
+    /// Identifies a push. `None` if the client sent no `User-Agent`, which is needed to recognise the client later.
     fn new(context: &RequestContext, digest: &Digest, client: &ClientInfo) -> Option<Self> {
         Some(Self {
             agent: client.agent.clone()?,
@@ -50,8 +54,8 @@ impl Push {
         })
     }
 
-    /// The session that shares this push with the other members: a load balancer may send the next request to any of
-    /// them.
+    /// Opens the session that shares this push with the other nodes, because a load balancer may send the client's next
+    /// request to any node.
     fn session<'a>(&self, registry: &'a Registry) -> Session<'a> {
         let Self { repository, digest, principal, address, agent } = self;
         let client = format!("{principal:?} {address:?} {agent}");
@@ -65,8 +69,8 @@ impl Push {
 }
 
 impl Gate<'_> {
-    /// Lets an engine read the manifest that it has just pushed, but no blob. Its request looks like a pull, so it is
-    /// recognised by its user, address and program.
+    /// Lets an engine read the manifest that it has just pushed, but no blob. That read looks like any other pull, so
+    /// the engine is recognised by its user, address and `User-Agent`.
     pub async fn allow_read_back(self, context: &RequestContext, digest: &Digest, client: &ClientInfo) {
         if !self.registry.policy.policy_rules(&context.repository).is_empty()
             && let Some(push) = Push::new(context, digest, client)
@@ -81,6 +85,7 @@ impl Gate<'_> {
         }
     }
 
+    /// Whether this client has just pushed the manifest, to this node or another one, and still has push permission.
     pub(super) fn has_just_pushed(
         self,
         context: &RequestContext,

@@ -1,7 +1,7 @@
 //! Renames a repository: copies it to the new name, linking its layers, and then deletes the old name.
 //!
-//! The old name is deleted only when the new one has everything, so an interruption loses nothing. One of the two
-//! repositories then has all tags of the other, and a retry continues from there.
+//! The old repository is deleted only after the new one has everything, so an interruption loses nothing. After an
+//! interruption, one of the two repositories has all tags of the other, and a retry continues from that state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -62,6 +62,7 @@ impl<'a> Gate<'a> {
                     let tags = registry.local.view()?.usage(&to.repository)?.tags;
                     return Ok(Renamed { tags, in_bin });
                 }
+                // Remove the copies of tags that were deleted from the old repository during this round.
                 for tag in copied.keys().filter(|tag| !tags.contains_key(tag)) {
                     registry.deleter().delete_tag(&to.repository, tag).await?;
                 }
@@ -73,7 +74,7 @@ impl<'a> Gate<'a> {
         })
     }
 
-    /// Refuses a rename that would fail halfway. Returns the tags of `from` and of `to`.
+    /// Checks the preconditions, so that the rename does not fail halfway. Returns the tags of `from` and of `to`.
     async fn check_rename(self, from: &RepositoryName, to: &RepositoryName) -> Result<(Tags, Tags), Error> {
         let registry = self.registry;
         registry.local.writable()?;
@@ -101,16 +102,19 @@ impl<'a> Gate<'a> {
                 "{from}:{tag} is immutable, so it cannot leave that name: change the rule, or use `dockless copy`"
             )));
         }
+        // The target may have tags only if they look like the result of an interrupted rename.
         if !has_all(&tags, &existing) && !has_all(&existing, &tags) {
             return Err(Error::Denied(format!("{to} exists already: remove it, or choose another name")));
         }
+        // Check the size only if some quota applies to the new name but not to the old one.
         if existing.is_empty() && registry.upkeep.quotas.differ(from, to) {
             registry.check_quota(to, usage.bytes).await?;
         }
         Ok((tags, existing))
     }
 
-    /// Copies all manifests that are not garbage, and the `tags`. `to` has the tags `copied` already.
+    /// Copies all manifests that are not yet due for garbage collection, and then sets `tags` in `to`. `copied` lists
+    /// the tags that `to` already has.
     async fn copy_repository(
         self,
         from: &RequestContext,
@@ -153,6 +157,7 @@ impl<'a> Gate<'a> {
     }
 }
 
+/// All tags of a repository. Fails if another node that may have newer tags does not answer.
 async fn tags_of(registry: &Registry, repository: &RepositoryName) -> Result<Tags, Error> {
     let freshness = registry.contents().repository(repository).await?.complete()?.1;
     if freshness != Freshness::Current {
@@ -172,7 +177,8 @@ async fn tags_of(registry: &Registry, repository: &RepositoryName) -> Result<Tag
     Ok(tags)
 }
 
-/// Whether `whole` has each tag of `part` with the same image and push time, as an interrupted rename leaves them.
+/// Whether `whole` has each tag of `part` with the same image and push time. An interrupted rename leaves the two
+/// repositories in that state.
 fn has_all(whole: &Tags, part: &Tags) -> bool {
     part.iter().all(|(tag, in_part)| {
         let Some(in_whole) = whole.get(tag) else { return false };
@@ -182,7 +188,7 @@ fn has_all(whole: &Tags, part: &Tags) -> bool {
     })
 }
 
-/// Deletes a repository. Returns the tags that went with it and are not among the `copied` ones.
+/// Deletes a repository. Returns the tags that were deleted with it but are missing from `copied`.
 async fn delete_copied(
     registry: &Registry,
     repository: &RepositoryName,

@@ -1,4 +1,8 @@
 //! Records and lists conflicts: attempts by other members to move or delete an immutable tag.
+//!
+//! Members are the nodes of a swarm, which exchange their changes of tags. A member that lacks the immutability rule
+//! can delete such a tag, and two members can push different images to it. The tag is then *restored* to its first
+//! image. Each conflict is a row in the ledger (the node's metadata store).
 
 use dockless_local::Error;
 use dockless_meta::View;
@@ -9,6 +13,7 @@ use super::{decode, read_row, write_row};
 use crate::registry::Registry;
 use crate::replica::Replicas;
 
+/// The key of a conflict's row is this prefix, followed by `REPOSITORY:TAG`.
 const PREFIX: &str = dockless_meta::RowKind::TagConflict.prefix();
 
 /// The number of rejected images that are remembered for a tag.
@@ -17,10 +22,11 @@ const REJECTED_MAX: usize = 10;
 /// The number of rows that are read at once.
 const PAGE: usize = 1_000;
 
-/// How long a conflict is reported: as long as its rejected image is kept by default.
+/// How long a conflict is reported. This matches the default time for which a rejected image is kept.
 const REPORTED_FOR_MS: u64 = 30 * 24 * 3_600_000;
 
-/// How long a restored tag is sent with every list of changes. Members compare all tags and manifests four times a day.
+/// How long a restored tag is included in every list of changes that this node sends. A day is enough, because members
+/// also compare all their tags and manifests four times a day.
 const RESENT_FOR_MS: u64 = 24 * 3_600_000;
 
 /// An immutable tag that was pushed twice, or that a member without the rule has deleted.
@@ -28,11 +34,11 @@ const RESENT_FOR_MS: u64 = 24 * 3_600_000;
 pub struct TagConflict {
     pub repository: RepositoryName,
     pub tag: Tag,
-    /// The image that has the tag.
+    /// The image that keeps the tag.
     pub kept: Digest,
     /// When that image was pushed to the tag, in milliseconds since 1970.
     pub pushed_ms: u64,
-    /// The other images that were pushed to the tag, the latest last.
+    /// The other images that were pushed to the tag, oldest first. Empty if the conflict was a deletion.
     pub rejected: Vec<Digest>,
     /// When this node last learnt of a conflicting change, in milliseconds since 1970.
     pub noted_ms: u64,
@@ -43,6 +49,8 @@ impl TagConflict {
         Ok(read_row(view, &format!("{PREFIX}{repository}:{tag}"))?.and_then(|text| decode(&text)))
     }
 
+    /// Records `image`, if any, as the latest rejected image. Drops duplicates, the kept image and the oldest entries
+    /// beyond the limit.
     pub(super) fn reject(&mut self, image: Option<Digest>) {
         self.rejected.retain(|known| Some(known) != image.as_ref());
         self.rejected.extend(image);
@@ -70,7 +78,7 @@ impl TagConflict {
     }
 }
 
-/// The conflicts whose keys begin with `prefix`, and that were noted after a time.
+/// The conflicts whose keys begin with `prefix`, and that were noted after the time `after_ms`.
 fn conflicts(view: &View, prefix: &str, after_ms: u64) -> Result<Vec<TagConflict>, Error> {
     let mut found = Vec::new();
     let mut after = None;
@@ -108,7 +116,8 @@ impl Replicas {
         Ok(open)
     }
 
-    /// The tags of a repository that were restored lately. The events of the ledger may lack them.
+    /// The tags of a repository that were restored recently. The ledger's event log may not list these tags, because a
+    /// restored tag can keep its image.
     pub fn restored_tags(&self, view: &View, repository: &RepositoryName) -> Result<Vec<Reference>, Error> {
         let after_ms = self.local.runtime.clock.unix_ms().saturating_sub(RESENT_FOR_MS);
         let restored = conflicts(view, &format!("{PREFIX}{repository}:"), after_ms)?;

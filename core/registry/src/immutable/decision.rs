@@ -1,7 +1,13 @@
-//! Decides between two changes of an immutable tag. No I/O.
+//! Decides between two changes of an immutable tag: the change that this node knows, and one that another member (node)
+//! of the swarm has sent. Does no I/O.
 //!
-//! Members converge for three reasons: pushes are ordered by time and then by digest; a restoration (a change that sets
-//! the tag back) carries the time of the original push; and no member restores a push against an earlier one.
+//! The earliest push keeps the tag. A *restoration* is a change that sets the tag back to that push. A *stamp* (a time
+//! and a node id) orders changes; the time 0 means unknown. A sender that has the immutability rule adds an
+//! *attestation*, which states the time of the original push. Storage members keep replicas and resolve conflicts;
+//! caches follow them.
+//!
+//! All members reach the same result, for three reasons. Pushes are ordered by time and then by digest. A restoration
+//! carries the time of the original push. And no member restores a push if it knows an earlier push.
 
 use dockless_meta::{NodeId, Stamp};
 use dockless_oci::Digest;
@@ -11,8 +17,10 @@ use super::ReceivedChange;
 /// The latest change of a tag on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TagState {
+    /// The image of the tag; `None` if the tag is deleted.
     pub(super) target: Option<Digest>,
     pub(super) stamp: Stamp,
+    /// When the image was first pushed to the tag. After a restoration, this is earlier than the stamp.
     pub(super) pushed_ms: u64,
 }
 
@@ -29,8 +37,8 @@ pub(super) enum Decision {
     Ignore,
     /// Merge the change.
     Merge,
-    /// Record a conflict. With `restored_ms`, write a restoration at that time; otherwise merge the change if it is
-    /// newer.
+    /// Record a conflict. If `restored_ms` is set, write a restoration with that time. Otherwise merge the received
+    /// change if it is newer than the known one.
     Conflict {
         kept: Digest,
         pushed_ms: u64,
@@ -61,7 +69,8 @@ pub(super) fn decide(known: Option<&TagState>, received: &ReceivedChange, node: 
         };
     };
 
-    // Restorations and old changes that need no comparison of the pushes.
+    // Handle the cases that need no comparison of the two pushes: a restoration of the current image, a newer
+    // restoration on a cache, an outdated change on a cache, and a change from before the rule.
     let is_same_image = received.target.as_ref() == Some(current);
     match restoration {
         Some((attested, kept)) if is_same_image && (is_newer || attested.pushed_ms < known.pushed_ms) => {
@@ -77,7 +86,8 @@ pub(super) fn decide(known: Option<&TagState>, received: &ReceivedChange, node: 
     if is_same_image {
         return Decision::Ignore;
     }
-    // A cache may have been away while the rule was lifted, so it leaves the decision to the storage members.
+    // A cache may have been away while the rule was lifted, so it leaves the decision to the storage members. It
+    // follows only an attested change, unless the time of its own change is unknown.
     if node.is_cache {
         let follows = received.attestation.is_some() || known.stamp.time_ms == 0;
         return if follows { latest_wins } else { Decision::Ignore };
@@ -85,15 +95,18 @@ pub(super) fn decide(known: Option<&TagState>, received: &ReceivedChange, node: 
 
     // A storage member keeps the earlier push.
     let pushed_ms = restoration.map_or(time_ms, |(attested, _)| attested.pushed_ms);
-    // A push from before the rule does not compete: it may have been replaced legitimately while its member was away.
+    // A push from before the rule cannot win, because the push may have been replaced legitimately while its member was
+    // away. `max(1)` also excludes a push whose time is unknown.
     let competes = restoration.is_some() || pushed_ms >= node.rule_since_ms.max(1);
     match &received.target {
+        // The received push is earlier, so it wins. It needs a restoration if its stamp is not the newest.
         Some(rival) if competes && (pushed_ms, rival) < (known.pushed_ms, current) => Decision::Conflict {
             kept: rival.clone(),
             pushed_ms,
             rejected: Some(current.clone()),
             restored_ms: (!is_newer).then(|| known.stamp.time_ms.max(pushed_ms) + 1),
         },
+        // The known push wins, so undo the newer change with a restoration.
         target if is_newer => Decision::Conflict {
             kept: current.clone(),
             pushed_ms: known.pushed_ms,
@@ -104,13 +117,14 @@ pub(super) fn decide(known: Option<&TagState>, received: &ReceivedChange, node: 
     }
 }
 
-/// Whether a change was made while the tag could still be changed.
+/// Whether the received change was made before this node had the immutability rule.
 fn predates_rule(known: &TagState, received: &ReceivedChange, node: &DecidingNode) -> bool {
     let is_attested = received.attestation.is_some();
-    // A tag from before the node joined has the time 0, although the node may have had the rule long before.
+    // A tag that the node had before it joined the swarm has the time 0. The node may have had the rule long before it
+    // joined, so only a change with an attested time may replace such a tag.
     let is_from_before_joining = known.stamp == Stamp { time_ms: 0, node: node.id };
     let is_before_rule = received.stamp.time_ms < node.rule_since_ms;
-    // Retention backdates its deletions, so the time of a deletion counts only with an attestation.
+    // Retention rules backdate their deletions, so the time of a deletion is trusted only with an attestation.
     let has_reliable_time = received.target.is_some() || is_attested;
     let has_attested_time = is_attested && received.stamp.time_ms > 0;
     is_before_rule && has_reliable_time && (!is_from_before_joining || has_attested_time)

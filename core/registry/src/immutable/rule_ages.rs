@@ -1,4 +1,5 @@
-//! Records since when this node has had each rule for immutable tags, so that older changes can be recognised.
+//! Records when this node got each of its rules for immutable tags. With these times, the node can recognise tag
+//! changes that were made before a rule applied.
 
 use std::collections::BTreeMap;
 
@@ -18,12 +19,14 @@ pub(super) struct RuleAges {
     /// `None` before the first observation.
     rules: Option<Vec<ImmutableTags>>,
     row: Row,
+    /// The time of the last observation, or of loading if there was none yet.
     observed_ms: u64,
 }
 
+/// The data that is persisted in the metadata store, under `KEY`.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Row {
-    /// By [`name`], the last time at which the node was seen without the rule.
+    /// Maps the [`name`] of each rule to the last time at which the node did not have the rule yet.
     since_ms: BTreeMap<String, u64>,
 }
 
@@ -37,6 +40,8 @@ impl RuleAges {
         Ok(Self { rules: None, row, observed_ms: now_ms })
     }
 
+    /// Reads the current rules from the settings, and persists any change. A new rule is dated to the previous
+    /// observation.
     pub(super) async fn observe(&mut self, registry: &Registry) {
         let before_ms = std::mem::replace(&mut self.observed_ms, registry.local.runtime.clock.unix_ms());
         if self.rules.as_ref() == Some(&registry.settings().storage.immutable_tags) {
@@ -56,7 +61,8 @@ impl RuleAges {
         }
     }
 
-    /// Since when a tag is immutable on this node.
+    /// The time since which a tag has been immutable on this node. If no observed rule covers the tag, this is the time
+    /// of the last observation.
     pub(super) fn since_ms(&self, repository: &RepositoryName, tag: &Tag) -> u64 {
         let applies = |rule: &&ImmutableTags| {
             rule.repositories.matches(repository.as_str()) && rule.tags.matches(tag.as_str())

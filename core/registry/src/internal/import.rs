@@ -1,4 +1,4 @@
-//! Stores the manifests of a registry that this node replaces.
+//! Imports the manifests of another registry that this node replaces.
 
 use dockless_local::{Error, Manifest};
 use dockless_meta::ManifestRecord;
@@ -10,10 +10,12 @@ use dockless_runtime::BoxFuture;
 use super::InternalRegistry;
 
 impl InternalRegistry {
-    /// Stores a manifest as if it had been pushed at `pushed_ms`, with a tag if its condition is met. The other registry
-    /// has accepted it, so what it references may be missing, and no policy refuses it.
+    /// Stores a manifest as if it had been pushed at `pushed_ms`, and sets `tag` if one is given.
     ///
-    /// [`Error::TagChanged`] if the condition is not met. Nothing is stored then.
+    /// The other registry has already accepted the manifest. Therefore no trust policy applies, and the referenced
+    /// content may be missing.
+    ///
+    /// Fails with [`Error::TagChanged`], and stores nothing, if the condition that comes with the tag is not met.
     pub fn import_manifest<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -26,9 +28,11 @@ impl InternalRegistry {
             let Manifest { digest, media_type, bytes } = manifest;
             local.writable()?;
             let (tags, only_if): (Vec<Tag>, Vec<TagCondition>) = tag.into_iter().unzip();
+            // Fetch the tag's latest change from the other nodes, so that this change becomes the latest.
             let names = tags.iter().cloned().map(Reference::Tag).collect();
             self.fetcher.names.before_change(repository, names, Some(&digest)).await?;
-            // Count the import as a use, because the image's pulls in the other registry are unknown.
+            // Count the import as a use, which delays garbage collection, because the image's pulls in the other
+            // registry are unknown.
             self.views.reader.note_use(repository, &Reference::Digest(digest.clone()), &digest).await;
             let used: Vec<Digest> = facts.references.iter().map(|used| used.digest.clone()).collect();
             let size = bytes.len() as u64;
@@ -40,9 +44,10 @@ impl InternalRegistry {
                 ..PutManifest::of(repository.clone(), record)
             };
             let _changing = local.lock_repository(repository).await;
-            // The time is at least 1, because in a swarm 0 means unknown.
+            // Use a time of at least 1, because nodes that exchange changes treat the time 0 as unknown.
             local.ledger.submit_at(Command::PutManifest(put), Some(pushed_ms.max(1))).await?.outcome?;
             self.pusher.quotas.added(repository, size);
+            // Tell garbage collection that the manifest now references this content.
             self.pusher.gc.wanted.used(repository, &used, &digest);
             Ok(())
         })

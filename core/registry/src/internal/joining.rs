@@ -1,7 +1,9 @@
 //! Prepares the tags and manifests of a node for joining a swarm.
 //!
-//! A swarm orders changes by their stamps (time and node). Stamps and tombstones from another swarm must have no effect
-//! in the new one, and changes that the node made on its own have no stamps yet.
+//! A *swarm* is a group of nodes (*members*) that exchange their changes of tags and manifests. The changes are ordered
+//! by their *stamps* (a time and a node id). Before a node joins, its stamps need two corrections. Stamps and
+//! tombstones from another swarm must be dropped, so that they have no effect in the new swarm. And changes that the
+//! node made outside any swarm must get stamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,7 @@ use crate::internal::InternalRegistry;
 pub struct JoinPreparation<'a> {
     /// The registry of the node.
     pub registry: &'a InternalRegistry,
-    /// Whether the node rejoins the swarm whose changes it has.
+    /// Whether the node rejoins the swarm that its recorded changes came from.
     pub is_return: bool,
 }
 
@@ -27,12 +29,14 @@ struct Plan<'a> {
     repository: &'a RepositoryName,
     is_return: bool,
     now_ms: u64,
+    /// The recorded change of each tag and digest.
     known: BTreeMap<Reference, NameChange>,
+    /// The result. `Forgotten` drops the recorded change; `Brought` stamps the tag or digest as this node's own.
     stamps: BTreeMap<Reference, NewStamp>,
 }
 
 impl JoinPreparation<'_> {
-    /// Gives each tag the time of its push, and leaves the node without a membership. It can be repeated after an
+    /// Ends the node's previous membership, and stamps each tag with the time of its push. Can be repeated after an
     /// interruption.
     pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
@@ -78,7 +82,7 @@ fn plan(registry: &InternalRegistry, is_return: bool) -> Result<Vec<Restamp>, Er
 
 impl Plan<'_> {
     /// Forgets all changes of another swarm. On a return to the same swarm, overrides only the changes that the node
-    /// has undone on its own.
+    /// has undone while it was outside the swarm.
     fn forget_outdated(&mut self) -> Result<(), LedgerError> {
         for (name, known) in &self.known {
             if !self.is_return {
@@ -103,6 +107,8 @@ impl Plan<'_> {
         Ok(())
     }
 
+    /// Stamps the tags with their push times. On a return, a tag whose recorded change is still accurate keeps its
+    /// stamp.
     fn date_tags(&mut self) -> Result<(), LedgerError> {
         let view = self.view;
         let repository = self.repository;
@@ -115,7 +121,8 @@ impl Plan<'_> {
             if self.is_return && current.is_some() {
                 continue;
             }
-            // An incomplete copy of another member's image keeps the time 0, so that it replaces no complete image.
+            // Give no stamp to a tag whose image is missing, or is an incomplete copy from another member (whose
+            // changes have a signature). The tag then has the time 0, so it cannot replace a complete image.
             let is_copy = current.is_some_and(|known| known.signature.is_some());
             let is_incomplete = !self.has_manifest(&image)? || (is_copy && !self.has_all_of(&image)?);
             if is_incomplete {
@@ -131,11 +138,12 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Stamps the manifests that were pushed between two memberships. Otherwise they would look like copies from other
-    /// members, which have no recorded change either.
+    /// Stamps the manifests of an image that was pushed while the node was outside the swarm. Without a recorded
+    /// change, they would look like copies from other members.
     fn date_manifests(&mut self, image: &Digest, time_ms: u64) -> Result<(), LedgerError> {
         let Self { view, repository, known, stamps, .. } = self;
-        // Manifests beyond the limit of a walk count as copies.
+        // Ignore the error for an image with too many manifests. The unvisited manifests get no stamp, and count as
+        // copies.
         let _ = view.walk_image(repository, image, ImageParts::EntriesAndReferrers, |digest, facts| {
             let name = Reference::Digest(digest);
             let after_ms = known.get(&name).map_or(0, |known| known.stamp.time_ms + 1);

@@ -1,4 +1,7 @@
 //! The operations with which the replication of a swarm or cluster copies content and merges changes.
+//!
+//! A *change* sets or deletes a tag or digest. A *stamp* (a time and a node id) orders the changes of a tag or digest.
+//! A *link* records that a repository has a blob. The *ledger* is the node's metadata store.
 
 use std::time::Duration;
 
@@ -14,13 +17,14 @@ use crate::internal::InternalRegistry;
 /// The maximum number of repositories that are listed for a blob.
 const LINKS_MAX: usize = 100;
 
-/// How long a list of links waits for a blob that is arriving. A client may have read its last byte already.
+/// How long `links` waits for a running download of the blob. A client may already have read the last byte, although
+/// the blob is not linked yet.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(1);
 
 impl InternalRegistry {
     /// Copies an image or index from other nodes, with everything that it references, but without a tag.
     ///
-    /// [`Error::ManifestUnknown`] if no node has it, or it is known to be deleted.
+    /// Fails with [`Error::ManifestUnknown`] if no node has the image, or if the image is known to be deleted.
     pub fn copy_image<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -38,7 +42,7 @@ impl InternalRegistry {
         Box::pin(async move { self.fetcher.keep_copy(repository, manifest).await })
     }
 
-    /// From now on, changes of this registry are stamped as those of `member`, or not stamped if it is `None`.
+    /// Sets the swarm member whose id stamps this node's future changes. With `None`, changes are not stamped.
     pub fn set_member(&self, member: Option<Member>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             if self.local.view()?.member()? != member {
@@ -79,8 +83,8 @@ impl InternalRegistry {
         })
     }
 
-    /// Releases an image to garbage collection because its tag was deleted, although this node has seen only the
-    /// deletion and never the tag.
+    /// Releases an image to garbage collection because its tag was deleted. This is needed when the node has received
+    /// the deletion, but never the change that pointed the tag to the image.
     pub fn release<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -96,8 +100,8 @@ impl InternalRegistry {
             if let Some(deletion) = deletion
                 && unused.is_some_and(|unused| unused.cause == UnusedCause::Pushed)
             {
-                // Merge the setting of the tag that this node has missed. With the time 0, it loses against the
-                // deletion.
+                // Merge the missed change that pointed the tag to the image. The change gets the time 0, so that it
+                // loses against the deletion.
                 let stamp = Stamp { time_ms: 0, ..deletion.stamp };
                 let missed = NameChange { target: Some(image.clone()), stamp, signature: None, ..deletion };
                 self.local.submit(Command::MergeChanges { changes: vec![missed] }).await??;
@@ -106,12 +110,14 @@ impl InternalRegistry {
         })
     }
 
-    /// Forgets deletions from before a time (milliseconds since 1970), which all nodes must have received by now.
+    /// Forgets the deletions made before `before_ms` (milliseconds since 1970). All nodes must have received those
+    /// deletions by now.
     pub fn forget_deletions(&self, before_ms: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let job = self.local.runtime.job("forgetting old deletions");
             let view = self.local.view()?.for_job(&job);
-            // Reading does not hold up the writer, and usually finds nothing.
+            // Search before submitting a command, because a read does not block the ledger's writer and usually finds
+            // nothing.
             let find = move || view.has_deletions_before(before_ms);
             let mut has_more = self.local.runtime.blocking("find old deletions", find).await??;
             while has_more {
@@ -123,7 +129,8 @@ impl InternalRegistry {
         })
     }
 
-    /// The links of a blob on this node: in one repository, or in the first hundred that have it.
+    /// The links of a blob on this node: in `repository`, or, for `None`, in the first hundred repositories that have
+    /// the blob.
     pub fn links<'a>(
         &'a self,
         digest: &'a Digest,
@@ -149,8 +156,10 @@ impl InternalRegistry {
         })
     }
 
-    /// Like [`Replicas::replicate_blob`], for a blob of a manifest that this node has. A replica that is being made
-    /// while both are deleted must not bring the blob back.
+    /// Like [`Replicas::replicate_blob`], for a blob of a manifest that this node has.
+    ///
+    /// If the manifest and the blob are deleted during the copy, the blob is unlinked again, so that the copy does not
+    /// undo the deletion.
     pub fn replicate_layer<'a>(
         &'a self,
         context: &'a RequestContext,

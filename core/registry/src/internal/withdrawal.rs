@@ -1,5 +1,8 @@
-//! Undoes pushes and deletions that a member should not have accepted: those made without a login in a swarm that
-//! requires one, and those of a machine that was excluded.
+//! Undoes (*withdraws*) pushes and deletions that this node should not have accepted. These are changes made without a
+//! login in a swarm that requires one, and changes from a machine that was excluded from the swarm.
+//!
+//! A *swarm* is a group of nodes (*members*) that each keep their own metadata and exchange changes. The *ledger* is
+//! the node's metadata store.
 
 use std::collections::HashSet;
 
@@ -12,10 +15,11 @@ use dockless_runtime::BoxFuture;
 
 use crate::internal::InternalRegistry;
 
-/// The prefix of the repositories that keep withdrawn images. No user can have this name, and no member gets the
-/// images.
+/// The prefix of the repositories that keep withdrawn images. No user can have this name, and the images are not sent
+/// to other members.
 pub const WITHDRAWN_PREFIX: &str = "withdrawn.local/";
 
+/// A set of tags and digests, each with its repository.
 type Names = HashSet<(RepositoryName, Reference)>;
 
 fn contains_name_of(names: &Names, change: &NameChange) -> bool {
@@ -31,9 +35,11 @@ pub struct Withdrawal<'a> {
 }
 
 impl Withdrawal<'_> {
-    /// Moves the images below [`WITHDRAWN_PREFIX`], and returns their number. Can be repeated after an interruption.
+    /// Moves the withdrawn images into repositories whose names start with [`WITHDRAWN_PREFIX`], and returns the number
+    /// of images. Can be repeated after an interruption.
     ///
-    /// No record of a withdrawn change stays, because it would replace the real image of that name.
+    /// The records of the withdrawn changes are removed too. Otherwise such a record would override the legitimate
+    /// image with the same tag.
     pub fn run(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
             let view = self.registry.local.view()?;
@@ -90,21 +96,23 @@ impl Withdrawal<'_> {
         let mut manifests = Vec::new();
         for digest in stored {
             let change = view.change(repository, &Reference::Digest(digest.clone()))?;
-            // A manifest without a change is a copy from another member.
+            // A manifest without a recorded change is a copy from another member. Withdraw such a copy only if a
+            // withdrawn tag points to it.
             let is_tagged = tags.iter().any(|(_, target)| *target == digest);
             if change.as_ref().map_or(is_tagged, applies_to) {
                 manifests.push(digest);
             }
         }
 
-        // Copy them aside. If the name is too long with the prefix, the images are deleted without a copy.
+        // Copy the withdrawn images to the prefixed repository. If the repository name is too long with the prefix, the
+        // images are deleted without a copy.
         let local = &self.registry.local;
         if let Ok(aside) = RepositoryName::parse(&format!("{WITHDRAWN_PREFIX}{repository}")) {
             for digest in &manifests {
                 self.copy(view, repository, &aside, digest).await?;
             }
             for (tag, digest) in tags.iter().cloned() {
-                // Refused if only another member has the manifest.
+                // Ignore a rejection, which happens if only another member has the manifest.
                 let _ = local
                     .submit(Command::SetTag { repository: aside.clone(), tag, digest, immutable: false })
                     .await?;
@@ -128,6 +136,7 @@ impl Withdrawal<'_> {
                     refused.push(digest);
                 }
             }
+            // Stop after a round that has deleted nothing.
             if refused.len() == before {
                 // Remove the images from the recycle bin too, so that nobody can restore them.
                 bin::forget(local, repository, &withdrawn_images, u64::MAX).await?;
@@ -152,7 +161,7 @@ impl Withdrawal<'_> {
                 repository: to.clone(),
                 digest: blob.digest.clone(),
             };
-            // The ledger refuses the mount if this node does not have the blob.
+            // Ignore a rejection, which happens if this node does not have the blob.
             let _ = local.submit(mount).await?;
         }
         let put = PutManifest::of(to.clone(), record);

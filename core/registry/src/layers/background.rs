@@ -1,4 +1,7 @@
 //! Indexes the layers of new images, one at a time, and trims the span cache.
+//!
+//! An index allows a layer to be read lazily, in ranges called *spans*. The *span cache* stores the spans that were
+//! read. The *ledger* is the node's metadata store. SOCI is the index format of soci-snapshotter.
 
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
@@ -17,9 +20,10 @@ use crate::layers::Indexer;
 
 /// How often the ledger is checked for new images. A check takes microseconds.
 const POLL: Duration = Duration::from_millis(500);
-/// How long to wait for an image's layers, which a mirror or replica gets after the manifest. Layers that arrive later
-/// are indexed on demand.
+/// How long to wait for an image's layers. A mirror or replica gets the layers after the manifest. Layers that arrive
+/// later are indexed on demand.
 const LAYERS_WITHIN: Duration = Duration::from_secs(30 * 60);
+/// The maximum number of images that wait to be indexed.
 const WAITING_MAX: usize = 1_000;
 
 /// An image with layers that are not indexed yet.
@@ -27,11 +31,13 @@ struct Waiting {
     repository: RepositoryName,
     digest: Digest,
     layers: Vec<Descriptor>,
+    /// When to stop waiting for the missing layers, by the monotonic clock.
     until: Duration,
 }
 
 impl Indexer {
-    /// Starts indexing and trimming. Mounts from before a restart must have called `keep_span_directories` by now.
+    /// Starts indexing and trimming. Mounts that survived a restart must call `keep_span_directories` first, or their
+    /// spans may be trimmed.
     pub fn start_indexing(&self) {
         self.layers.allow_trimming();
         let indexer = self.clone();
@@ -60,8 +66,8 @@ impl Indexer {
         while self.local.settings().index.background != Some(false) || has_soci() {
             self.local.runtime.clock.sleep(POLL).await;
             self.local.pushed.close_expired();
-            // Leave the events unread, so that the first mount also triggers indexing of all images since the node
-            // started.
+            // While nobody needs indexes, leave the ledger's events unread. The first mount then triggers the indexing
+            // of all images that arrived since the node started.
             if !self.local.index_demand.is_met_in_background(&self.local) && !has_soci() {
                 continue;
             }
@@ -87,6 +93,7 @@ impl Indexer {
         let events = follower.next_events(&self.local.view()?)?.unwrap_or_default();
         for (_, event) in events {
             let Event::ManifestPut { repository, digest, subject: None, .. } = event else { continue };
+            // Skip repositories that store S3 objects instead of images.
             if dockless_local::is_bucket(&repository) {
                 continue;
             }
@@ -134,8 +141,9 @@ impl Indexer {
                 image.layers.push(layer);
                 continue;
             }
-            // Skip a mirrored or shared layer unless this node must index it: any number of members may cache a
-            // mirrored layer, and members that share a bucket might each download it. They request the index on demand.
+            // Skip a layer that is mirrored or stored in a shared S3 bucket, unless this node has the duty to index the
+            // layer for all nodes. Otherwise every node that caches the layer or uses the bucket might repeat the work.
+            // The other nodes request the index on demand.
             let is_shared =
                 self.local.blobs.sharing(&layer.digest) != Sharing::Own && !self.has_soci_view(repository);
             let needs_duty = self.fetcher.sources.is_mirrored(repository) || is_shared;
@@ -146,6 +154,7 @@ impl Indexer {
             self.local.pushed.close(&layer.digest);
             match indexed {
                 Ok(true) => {}
+                // The layer is not in this node's store, so try again in the next round.
                 Ok(false) => {
                     image.layers.push(layer);
                     continue;

@@ -1,5 +1,8 @@
-//! The SOCI view: stores the indexes of an image once more as a referrer that soci-snapshotter reads. Every node writes
-//! the same bytes, and the referrer is replicated and collected like any other.
+//! Publishes the layer indexes of an image in the SOCI format, so that soci-snapshotter can pull the image lazily. This
+//! feature is called the *SOCI view*.
+//!
+//! A SOCI index is a referrer of the image, with one *ztoc* (table of contents) for each indexed layer. Every node
+//! writes the same bytes, and the referrer is replicated and garbage-collected like any other.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +18,13 @@ use crate::layers::Indexer;
 use crate::push::PutRequest;
 
 const ARTIFACT_TYPE: &str = "application/vnd.amazon.soci.index.v1+json";
-/// A smaller layer is pulled faster than its index is used.
+/// The minimum size of a layer that gets a ztoc. For a smaller layer, a full pull is faster than using an index.
 const LAYER_BYTES_MIN: u64 = 1 << 20;
 /// The number of repositories or manifests that are read at once.
 const PAGE: usize = 500;
 
-/// The manifest of a SOCI index. The fields are in soci-snapshotter's order, because it serialises the manifest again
-/// and compares digests.
+/// The manifest of a SOCI index. The fields are in soci-snapshotter's order, because soci-snapshotter serialises the
+/// manifest again and compares digests.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SociIndex {
@@ -34,7 +37,8 @@ struct SociIndex {
 }
 
 impl Indexer {
-    /// Whether the images of a repository get SOCI indexes. A mirror gets none: it shows only what its upstream has.
+    /// Whether the images of a repository get SOCI indexes. A mirrored repository gets none, because it shows only what
+    /// its upstream has.
     pub(super) fn has_soci_view(&self, repository: &RepositoryName) -> bool {
         self.local.settings().index.soci.iter().any(|pattern| pattern.matches(repository.as_str()))
             && !self.fetcher.sources.is_mirrored(repository)
@@ -63,7 +67,7 @@ impl Indexer {
         Ok(())
     }
 
-    /// Gives an image its SOCI index, if the view is on and its layers are here.
+    /// Gives an image its SOCI index, if the SOCI view is enabled and this node has the image's layers.
     pub(super) async fn publish_soci_index(&self, repository: &RepositoryName, image: &Digest) {
         if self.has_soci_view(repository)
             && let Err(error) = self.try_to_publish(repository, image).await

@@ -1,7 +1,10 @@
 //! Applies the trust policy to blobs.
 //!
-//! The *users* of a blob are the manifests that reference it. A blob is served if one of its users meets the whole
-//! rule.
+//! The trust policy has rules that refuse images, for example unsigned ones. The *parents* of a blob are the manifests
+//! that reference it. A blob is served if one of its parents meets all requirements of the rule.
+//!
+//! The *ledger* is the node's metadata store. A *source* is another place that has content: an upstream registry, a
+//! container engine or another node.
 
 use dockless_contents::{ManifestParts, Wanted, is_empty_config};
 use dockless_fetch::RequestContext;
@@ -13,21 +16,23 @@ use super::{Cached, Finding, PolicyViolation, REFUSED_FOR, Reach};
 use crate::policy::TrustPolicy;
 use crate::settings::PolicyRule;
 
-/// The number of users that are read to see whether a blob is a config. Nearly all users of a config use it as one.
-const CONFIG_USERS_MAX: usize = 16;
+/// The maximum number of parents that are read to see whether a blob is a config. A few are enough, because nearly all
+/// parents of a config reference it as their config.
+const CONFIG_PARENTS_MAX: usize = 16;
 
-/// The number of users that are examined before the task yields to other requests. Base layers have thousands.
-const USERS_PER_TURN: usize = 64;
+/// The number of parents that are examined before the task yields to other requests. Base layers have thousands of
+/// parents.
+const PARENTS_PER_TURN: usize = 64;
 
-/// A search for a user that is served.
+/// A search for a parent that meets the rule.
 struct Search<'a> {
     policy: &'a TrustPolicy,
     rule: &'a PolicyRule,
     context: &'a RequestContext,
     blob: &'a Digest,
-    /// Why the first user is refused.
+    /// Why the first parent is refused.
     reason: Option<String>,
-    /// The first failure. It matters only if no other user is served.
+    /// The first failure. It matters only if no other parent is served.
     failure: Option<Error>,
 }
 
@@ -43,6 +48,7 @@ impl TrustPolicy {
         let clock = &self.local.runtime.clock;
         let blob_key = (repository.clone(), blob.clone());
         let mut search = Search { policy: self, rule, context, blob, reason: None, failure: None };
+        // Try the cached parent first, which usually avoids the search.
         if search.any_is_served(self.caches.parents.get(&blob_key).as_slice(), Reach::Ledger).await {
             return Ok(None);
         }
@@ -64,7 +70,7 @@ impl TrustPolicy {
             "no image with a trusted signature that meets the rule uses it".to_owned()
         };
         match search.reason {
-            Some(user_reason) => reason = format!("{reason}; {user_reason}"),
+            Some(parent_reason) => reason = format!("{reason}; {parent_reason}"),
             // No known manifest references the blob, so its image counts as not scanned yet.
             None if serves_unscanned(rule) => return Ok(None),
             None => {}
@@ -77,13 +83,13 @@ impl TrustPolicy {
 
     /// Whether a blob is the config of a manifest in the repository.
     pub(crate) async fn is_config(&self, context: &RequestContext, blob: &Digest) -> Result<bool, Error> {
-        let mut users = self.parents_of(&context.repository, blob)?;
-        if users.is_empty() {
-            users = self.discover_parents(context, blob).await?;
+        let mut parents = self.parents_of(&context.repository, blob)?;
+        if parents.is_empty() {
+            parents = self.discover_parents(context, blob).await?;
         }
-        for user in users.iter().take(CONFIG_USERS_MAX) {
-            match self.read_manifest(context, user).await {
-                Ok(user) if ManifestParts::of(&user).has_config(blob) => return Ok(true),
+        for parent in parents.iter().take(CONFIG_PARENTS_MAX) {
+            match self.read_manifest(context, parent).await {
+                Ok(parent) if ManifestParts::of(&parent).has_config(blob) => return Ok(true),
                 Ok(_) | Err(Error::ManifestUnknown) => {}
                 Err(error) => return Err(error),
             }
@@ -93,7 +99,8 @@ impl TrustPolicy {
 }
 
 impl Search<'_> {
-    /// Whether any user is served: first by what the ledger has, then with the manifests and signatures of sources.
+    /// Whether any parent meets the rule. Looks in the ledger first, and then at the manifests and signatures of
+    /// sources.
     async fn run(&mut self) -> Result<bool, Error> {
         let policy = self.policy;
         let repository = &self.context.repository;
@@ -102,18 +109,19 @@ impl Search<'_> {
         }
         if !policy.fetcher.sources.is_empty() {
             let discovered = policy.discover_parents(self.context, self.blob).await;
-            let mut users = discovered.unwrap_or_else(|error| {
+            let mut parents = discovered.unwrap_or_else(|error| {
                 self.failure.get_or_insert(error);
                 Vec::new()
             });
-            users.extend(policy.parents_of(repository, self.blob)?);
-            let asked = &users[..users.len().min(ASKED_MAX)];
-            if self.any_is_served(&users, Reach::Ledger).await
+            parents.extend(policy.parents_of(repository, self.blob)?);
+            let asked = &parents[..parents.len().min(ASKED_MAX)];
+            if self.any_is_served(&parents, Reach::Ledger).await
                 || self.any_is_served(asked, Reach::Sources).await
             {
                 return Ok(true);
             }
         }
+        // No parent meets the rule. That is a refusal only if every lookup succeeded and all nodes have answered.
         let confirmed = match self.failure.take() {
             Some(error) => Err(error),
             None => policy.fetcher.confirm_absent(repository, None).await,
@@ -126,19 +134,19 @@ impl Search<'_> {
         })
     }
 
-    async fn any_is_served(&mut self, users: &[Digest], reach: Reach) -> bool {
-        for (position, user) in users.iter().enumerate() {
+    async fn any_is_served(&mut self, parents: &[Digest], reach: Reach) -> bool {
+        for (position, parent) in parents.iter().enumerate() {
             // Stop after a failure: each further request to a source that is down would wait for its timeout.
             if reach == Reach::Sources && self.failure.is_some() {
                 break;
             }
-            if (position + 1).is_multiple_of(USERS_PER_TURN) {
+            if (position + 1).is_multiple_of(PARENTS_PER_TURN) {
                 tokio::task::yield_now().await;
             }
-            match self.is_served_with(user, reach).await {
+            match self.is_served_with(parent, reach).await {
                 Ok(true) => {
                     let key = (self.context.repository.clone(), self.blob.clone());
-                    self.policy.caches.parents.insert(key, user.clone());
+                    self.policy.caches.parents.insert(key, parent.clone());
                     return true;
                 }
                 Ok(false) | Err(Error::ManifestUnknown) => {}
@@ -150,27 +158,29 @@ impl Search<'_> {
         false
     }
 
-    async fn is_served_with(&mut self, user: &Digest, reach: Reach) -> Result<bool, Error> {
+    /// Whether `parent` meets the rule and thereby allows the blob to be served.
+    async fn is_served_with(&mut self, parent: &Digest, reach: Reach) -> Result<bool, Error> {
         let policy = self.policy;
         let context = self.context;
-        let decision = policy.evaluate(self.rule, context, user, Wanted::ForBlob, reach).await?;
+        let decision = policy.evaluate(self.rule, context, parent, Wanted::ForBlob, reach).await?;
         let is_image = match &decision.finding {
             Finding::Violation(reason) => {
-                self.reason.get_or_insert_with(|| format!("{user} is refused: {reason}"));
+                self.reason.get_or_insert_with(|| format!("{parent} is refused: {reason}"));
                 return Ok(false);
             }
             Finding::Signed(_) => true,
             Finding::Exempt => {
-                policy.classifier.is_runnable(context, &policy.read_manifest(context, user).await?).await
+                policy.classifier.is_runnable(context, &policy.read_manifest(context, parent).await?).await
             }
             Finding::Attachment => false,
         };
-        // An engine needs the config to complete a pull, so an SBOM or other artifact must not supply that of an image.
+        // A parent that is not an image, such as an SBOM, must not unlock the config of an image, because a container
+        // engine needs the config to complete a pull.
         Ok(is_image || !self.is_config_of_image().await?)
     }
 
-    /// Whether the blob may be JSON, as configs are. This check avoids reading all users of a large artifact's chunks.
-    /// A blob that is not in the store may be anything.
+    /// Whether the blob may be JSON, as every config is. True for a blob that this node cannot read. This check avoids
+    /// reading all parents of each chunk of a large artifact.
     async fn may_be_json(&self) -> bool {
         let Ok((content, _)) = self.policy.local.blob(&self.context.repository, self.blob).await else {
             return true;
@@ -185,8 +195,8 @@ impl Search<'_> {
         if is_empty_config(self.blob) || !self.may_be_json().await {
             return Ok(false);
         }
-        for user in policy.parents_of(&context.repository, self.blob)? {
-            let manifest = match policy.read_manifest(context, &user).await {
+        for parent in policy.parents_of(&context.repository, self.blob)? {
+            let manifest = match policy.read_manifest(context, &parent).await {
                 Err(Error::ManifestUnknown) => continue,
                 found => found?,
             };

@@ -1,4 +1,8 @@
 //! Finds and verifies the signatures that cover a manifest: first those on this node, then those of sources.
+//!
+//! A *source* is another place that has content: an upstream registry, a container engine or another node. The *ledger*
+//! is the node's metadata store. A *holder* is a manifest that contains signatures. The *parents* of a digest are the
+//! manifests that reference it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,19 +20,20 @@ use super::{Reach, VALID_FOR, Verification};
 use crate::policy::TrustPolicy;
 use crate::settings::{PolicyMode, PolicyRule};
 
-/// The most entries of an index whose signatures are read for one decision.
+/// The maximum number of index entries whose signatures are read for one decision.
 const CANDIDATES_MAX: usize = 1_000;
 
-/// The most referencing manifests that are examined for one digest. A list of that length takes about 10 MB.
+/// The maximum number of parents that are examined for one digest. A list of that length takes about 10 MB.
 const PARENTS_MAX: usize = 100_000;
 
-/// The most manifests whose signatures are requested from sources: an index of all platforms with attestations.
+/// The maximum number of manifests whose signatures are requested from sources. This is enough for an index that has
+/// all platforms and their attestations.
 pub(super) const ASKED_MAX: usize = 40;
 
-/// The most manifests that are fetched in search of one that references a digest.
+/// The maximum number of manifests that are fetched in the search for a parent.
 const DISCOVERED_MAX: usize = 200;
 
-/// The most references of a manifest that are cached; an image has at most 128 layers.
+/// The maximum number of references that are cached for one manifest. An image has at most 128 layers.
 const REFERENCES_MAX: usize = 256;
 
 /// A trusted signature.
@@ -40,6 +45,7 @@ pub(super) struct Proof {
     repository: RepositoryName,
     /// The manifest that contains the signature, and its tag if it has one.
     holder: Holder,
+    /// When the signature must be verified again, by the monotonic clock.
     pub holds_until: Duration,
 }
 
@@ -94,8 +100,8 @@ impl TrustPolicy {
         for image in candidates()? {
             if let Some(proof) = self.local_proof(rule, &places, &image, &mut search).await {
                 self.watch_for_withdrawal(&proof);
-                // The image is not in the ledger (an engine has it), so only a recorded use keeps its signature from
-                // garbage collection.
+                // If the image is not in the ledger (only a container engine has it), record a use of the signature.
+                // Nothing else protects the signature from garbage collection.
                 if self.local.view()?.manifest_head(repository, &image)?.is_none() {
                     let (holder, _) = &proof.holder;
                     self.reader.note_use(&proof.repository, &Reference::Digest(holder.clone()), holder).await;
@@ -110,10 +116,12 @@ impl TrustPolicy {
         // Then fetch signatures from the sources.
         if !self.fetcher.sources.is_empty() {
             let mut asked = HashSet::new();
-            // Whether to search the sources for indexes that list the manifest. That is too slow for a mere warning,
-            // and needless for a request by tag, which does not follow from an index. For a blob, it was done already.
+            // Whether to search the sources for indexes that list the manifest. The search is too slow for a rule that
+            // only warns. It is needless for a request by tag, because the client did not get that tag from an index.
+            // For a blob, the search was already done.
             let should_discover =
                 rule.mode == PolicyMode::Enforce && !matches!(wanted, Wanted::Image | Wanted::ForBlob);
+            // The first round tries the known candidates. The second round adds the newly discovered parents.
             for is_last_round in [false, true] {
                 if is_last_round
                     && should_discover
@@ -163,7 +171,7 @@ impl TrustPolicy {
                 Ok(Freshness::Stale) => {
                     Err(Error::Unavailable("the upstream registry does not answer".to_owned()))
                 }
-                // Some registries deny what does not exist.
+                // Treat a denial as "no signature", because some registries deny access to tags that do not exist.
                 Ok(_) | Err(Error::ManifestUnknown | Error::Denied(_)) => Ok(()),
                 Err(error) => Err(error),
             }
@@ -187,7 +195,7 @@ impl TrustPolicy {
         let fetcher = self.fetcher.clone();
         let repository = proof.repository.clone();
         self.local.runtime.spawn("signature refresh", async move {
-            // The next decision sees the result in the ledger.
+            // The result is ignored here, because the refresh updates the ledger, which the next decision reads.
             if matches!(name, Reference::Tag(_)) {
                 let _ = reader.refresh(&repository, &name).await;
             } else {
@@ -326,8 +334,10 @@ impl TrustPolicy {
         references
     }
 
-    /// Finds the manifests that reference `digest` among the tagged images that only engines or other nodes have. A
-    /// client may have got the index from another node, or from this node before a restart.
+    /// Finds parents of `digest` among the tagged images that only container engines or other nodes have.
+    ///
+    /// This node may not know the parent, because the client may have got the index from another node, or from this
+    /// node before a restart.
     pub(super) async fn discover_parents(
         &self,
         context: &RequestContext,
@@ -355,6 +365,7 @@ impl TrustPolicy {
             && read < 2 * CANDIDATES_MAX
         {
             read += 1;
+            // Skip a plain manifest that this node stores, because the ledger already lists its references.
             let local_head = self.local.manifest_head(repository, &reference);
             if local_head.is_ok_and(|head| !media_type::is_index(&head.media_type)) {
                 continue;

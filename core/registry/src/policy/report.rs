@@ -1,4 +1,8 @@
-//! What the console and the REST API show about the trust in an image: verdict, signers and encryption.
+//! Builds the trust report of an image for the web console and the REST API: the verdict of the trust policy, the
+//! signers and the encryption.
+//!
+//! The trust policy has rules that refuse images, for example unsigned ones. A *source* is another place that has
+//! content: an upstream registry, a container engine or another node.
 
 use std::collections::BTreeSet;
 
@@ -87,11 +91,12 @@ impl TrustPolicy {
         Box::pin(async move {
             let repository = &context.repository;
             let rules = self.policy_rules(repository);
+            // The manifests whose signatures are listed: this one, and any index or entry whose signature covers it.
             let mut images = vec![digest.clone()];
             let mut verdict = Verdict::Unchecked;
             let mut reason = None;
             let mut reported_rule = None;
-            // The report is about the first rule that is not met, or else about one with signers.
+            // Report on the first rule that is not met. If all rules are met, prefer a rule that names trusted signers.
             for rule in &rules {
                 let rule: &PolicyRule = rule;
                 let decision = self.evaluate(rule, context, digest, Wanted::Digest, Reach::Sources).await;
@@ -118,13 +123,15 @@ impl TrustPolicy {
             }
             let has_signers = reported_rule.is_some_and(|rule| !rule.trust.is_empty());
             let mut signatures = Vec::new();
+            // The repositories that may store the signatures.
             let places = signature_places(reported_rule, context);
             for (image, place) in
                 Vec::from_iter(images.iter().flat_map(|image| std::iter::repeat(image).zip(&places)))
             {
-                for (holder, _) in self.reader.signature_holders(&place.repository, image)? {
-                    // Skip the signature on an error: the verdict already names a source that fails.
-                    let Ok((checked, _)) = self.verify_holder(reported_rule, place, image, &holder).await
+                for (signatures_digest, _) in self.reader.signature_holders(&place.repository, image)? {
+                    // Skip signatures that cannot be read, because the verdict already reports a source that fails.
+                    let Ok((checked, _)) =
+                        self.verify_holder(reported_rule, place, image, &signatures_digest).await
                     else {
                         continue;
                     };
@@ -148,6 +155,7 @@ impl TrustPolicy {
         })
     }
 
+    /// Counts the encrypted layers of a manifest. For an index, counts the layers of the entries that this node has.
     async fn encryption(&self, context: &RequestContext, digest: &Digest) -> Result<Encryption, Error> {
         let mut encryption = Encryption::default();
         let mut count = |manifest: &ManifestParts| {

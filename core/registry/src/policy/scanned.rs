@@ -1,4 +1,4 @@
-//! The part of the trust policy that refuses images by the results of their scans.
+//! The part of the trust policy that refuses images because of their scan results, such as known vulnerabilities.
 
 use std::sync::Arc;
 
@@ -33,7 +33,8 @@ impl ScanPolicy {
 }
 
 impl TrustPolicy {
-    /// Why the scans of a manifest do not meet the policy.
+    /// Returns why the scan results of a manifest violate the policy; `None` if they do not. The answer is cached until
+    /// the metadata store (the ledger) changes, and for at most `VALID_FOR`.
     pub(super) async fn scan_violation(
         &self,
         rule_id: u64,
@@ -66,7 +67,8 @@ impl TrustPolicy {
     ) -> Result<Option<String>, Error> {
         let repository = &context.repository;
         let rows = self.scans.current_scan_summary(context, digest).await?.scans;
-        // The member with the scanner may have been away since this node started, so that its scans are unknown here.
+        // Assume that scans exist unless this node knows which scans every other node offers. The node with the scanner
+        // may have been unreachable since this node started.
         let may_have_scans = self.scans.has_scans(repository) || !self.jobs.workers().knows_all_offers();
         if rows.is_empty() || !may_have_scans {
             let manifest = self.read_manifest(context, digest).await?;
@@ -84,12 +86,14 @@ impl TrustPolicy {
                     .refused_vulnerabilities(rule_id, policy, repository, result)
                     .await?
                     .map(|text| format!("{text}{for_platform}")),
-                // A platform of an index is checked when it is pulled itself. A mirror learns of the platform only
-                // then.
+                // Accept a missing result if the policy serves unscanned images, or if the row is for a platform of
+                // this index. The platform is checked when it is pulled itself; a mirror does not even know the
+                // platform before that pull.
                 (None, _) if policy.serve_unscanned || image != digest => None,
                 (None, Some(_)) => {
                     Some(format!("the scan `{name}` could not examine it; `dockless scan` shows why"))
                 }
+                // `held` means that this node stores the image, and so will scan it without being asked.
                 (None, None) if *held => {
                     Some(format!("the scan `{name}` has not examined it yet; try again later"))
                 }
@@ -101,6 +105,7 @@ impl TrustPolicy {
                 return Ok(reason);
             }
         }
+        // A severity limit can only be checked if some scan of this manifest has a list (`table`) of vulnerabilities.
         let own_rows = || rows.iter().filter(|row| row.digest == *digest);
         let lacks_list = |row: &ScanRow| row.result.as_ref().is_some_and(|result| result.table.is_none());
         let is_unknown =
@@ -110,6 +115,7 @@ impl TrustPolicy {
         }))
     }
 
+    /// Describes the vulnerabilities in a scan result that the policy refuses; `None` if there are none.
     async fn refused_vulnerabilities(
         &self,
         rule_id: u64,
