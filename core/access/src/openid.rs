@@ -1,8 +1,9 @@
-//! Logins at an OpenID Connect provider: the authorization code flow with PKCE (OpenID Connect Core 1.0, section 3.1; RFC
-//! 7636).
+//! Logins at an OpenID Connect provider: the authorization code flow with PKCE (OpenID Connect Core 1.0, section 3.1;
+//! RFC 7636).
 //!
-//! The ID token comes from the provider itself over TLS, which proves who issued it (section 3.1.3.7, number 6). So its
-//! signature is not checked, and a provider without TLS is accepted only on this machine.
+//! The node gets the ID token directly from the provider over TLS, which proves who issued the token (section 3.1.3.7,
+//! number 6). So the token's signature is not checked, and a provider without TLS is accepted only if it runs on this
+//! machine.
 
 mod claims;
 mod error;
@@ -23,10 +24,10 @@ pub(crate) use provider::{answer, check_encrypted, client, is_on_this_machine};
 /// A login in progress. The browser goes to the provider and comes back with a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BegunLogin {
-    /// The address at the provider.
+    /// The provider's URL to which the browser is sent.
     pub url: String,
-    /// The secret that ties the provider's response to this login. The browser keeps it until then, and no other site
-    /// may read it.
+    /// The secret that ties the provider's response to this login. The browser keeps the secret until the response
+    /// arrives, and no other site may read it.
     pub proof: String,
 }
 
@@ -34,11 +35,12 @@ pub struct BegunLogin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvenUser {
     pub identity: Identity,
-    /// The user's name at the provider; for an email address, the part before the `@`. Matters only at the first login.
+    /// The user's name at the provider. Of an email address, only the part before the `@` is kept. The name matters
+    /// only at the first login.
     pub name: String,
     /// How far the name can be relied on.
     pub proof: NameProof,
-    /// The user's groups there.
+    /// The user's groups at the provider.
     pub groups: BTreeSet<String>,
 }
 
@@ -47,16 +49,16 @@ pub struct ProvenUser {
 pub enum NameProof {
     /// The operator admits certain domains, and the user has no verified address in them. The user gets no account.
     ForeignDomain,
-    /// Anybody could have chosen the name. It may name a new account, but never selects an existing account.
+    /// Anybody could have chosen the name. It may be given to a new account, but never selects an existing account.
     Unverified,
-    /// The name comes from a verified address in a domain that the operator has not listed. Not enough for an
-    /// administrator's account.
+    /// The name comes from a verified email address in a domain that the operator has not listed. Such a name is not
+    /// enough to select an administrator's account.
     AnyDomain,
     /// The name is the provider's user name, or comes from an address in one of the operator's domains.
     Verified,
 }
 
-/// A provider of identities, such as one of OpenID Connect.
+/// An identity provider, such as an OpenID Connect provider.
 #[async_trait]
 pub trait IdentityProvider: Send + Sync {
     /// The provider's display name.
@@ -65,13 +67,13 @@ pub trait IdentityProvider: Send + Sync {
     /// Begins a login. `callback` is the address of this node to which the browser comes back.
     ///
     /// # Errors
-    /// Why the provider cannot be used now, for the user.
+    /// The provider cannot be used now. The message is shown to the user.
     async fn begin(&self, callback: &str) -> Result<BegunLogin, ProviderError>;
 
-    /// Ends a login with the `state` and `code` of the answer.
+    /// Completes a login. `proof` is the secret from `begin`; `state` and `code` come from the provider's response.
     ///
     /// # Errors
-    /// Why the answer is refused, for the user.
+    /// The response is refused. The message is shown to the user.
     async fn finish(
         &self,
         callback: &str,

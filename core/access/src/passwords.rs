@@ -1,4 +1,4 @@
-//! The password file in use, read again when it changes.
+//! Keeps the users of the password file (htpasswd) in memory, and reads the file again when it changes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +25,8 @@ pub(super) struct Passwords {
 struct Loaded {
     file: Arc<Htpasswd>,
     /// The file's metadata when it was read; `None` if it could not be read.
-    identity: Option<Stat>,
+    stat: Option<Stat>,
+    /// Why the file could not be read, or why some of its lines are ignored.
     problem: Option<Arc<str>>,
     /// When `file` was read, in milliseconds since 1970.
     read_ms: u64,
@@ -45,15 +46,15 @@ impl Passwords {
     /// The current users. Checks at most once per `check_every` whether the file changed. If the new file is invalid,
     /// only its valid lines count, and [`Passwords::problem`] has the reason.
     pub(super) async fn current(self: &Arc<Self>) -> Arc<Htpasswd> {
-        // Always check an empty file again: its users are probably about to be written, as by a test that copies the
-        // file into a running container.
+        // Always check an empty file again, because its users are probably about to be written. For example, a test may
+        // copy the file into a running container.
         if self.due() || self.loaded.read().file.is_empty() {
             self.check().await;
         }
         Arc::clone(&self.loaded.read().file)
     }
 
-    /// Whether the file has `user`, also if it was changed a moment ago.
+    /// Whether the file has `user`. Checks the file first, so that even a change of a moment ago is seen.
     pub(super) async fn has_now(self: &Arc<Self>, user: &str) -> bool {
         self.check().await;
         self.loaded.read().file.hash(user).is_some()
@@ -70,18 +71,18 @@ impl Passwords {
         Arc::clone(&self.loaded.read().file)
     }
 
-    /// Whether the file in use has `user`, and was already in use at a time in seconds since 1970.
+    /// Whether the loaded file has `user` and was read before `time_s`, in seconds since 1970.
     pub(super) fn is_unchanged_since(&self, user: &str, time_s: u64) -> bool {
         let loaded = self.loaded.read();
         loaded.read_ms / 1000 < time_s && loaded.file.hash(user).is_some()
     }
 
-    /// Why the current file is not in use, or only in part.
+    /// Why the current file is ignored, wholly or in part.
     pub(super) fn problem(&self) -> Option<Arc<str>> {
         self.loaded.read().problem.clone()
     }
 
-    /// Whether a check is due. `true` for one caller per interval.
+    /// Whether a check is due. Only one caller per interval gets `true`.
     fn due(&self) -> bool {
         let now = millis(self.runtime.clock.monotonic());
         let last = self.checked_ms.load(Ordering::Acquire);
@@ -91,7 +92,7 @@ impl Passwords {
 
     fn refresh(&self) {
         let found = self.runtime.disk.stat(&self.path).ok();
-        if found.is_some() && found == self.loaded.read().identity {
+        if found.is_some() && found == self.loaded.read().stat {
             return;
         }
         let (loaded, error) = load(&self.runtime, &self.path);
@@ -102,6 +103,7 @@ impl Passwords {
             Some(problem) if loaded.problem != self.problem() => {
                 tracing::error!(%problem, "only users with a valid line in the password file can log in with it")
             }
+            // This problem has been logged already.
             Some(_) => {}
         }
         *self.loaded.write() = loaded;
@@ -113,20 +115,20 @@ impl Passwords {
 fn load(runtime: &Runtime, path: &Path) -> (Loaded, Option<OpenError>) {
     let disk = &*runtime.disk;
     // The metadata is read first, so that a change during the read is noticed at the next check.
-    let read = disk.stat(path).and_then(|identity| Ok((identity, read_file(disk, path, FILE_BYTES_MAX)?)));
+    let read = disk.stat(path).and_then(|stat| Ok((stat, read_file(disk, path, FILE_BYTES_MAX)?)));
     let path = path.to_owned();
-    let (identity, file, error) = match read {
-        Ok((identity, bytes)) => {
+    let (stat, file, error) = match read {
+        Ok((stat, bytes)) => {
             let (file, cause) = Htpasswd::parse_valid_lines(&bytes);
             if file.is_empty() && cause.is_none() {
                 tracing::warn!(path = %path.display(), "the password file has no users, so nobody can log in; add one with: htpasswd -B FILE USER");
             }
-            (Some(identity), file, cause.map(|cause| OpenError::Htpasswd { path, cause }))
+            (Some(stat), file, cause.map(|cause| OpenError::Htpasswd { path, cause }))
         }
         Err(source) => (None, Htpasswd::empty(), Some(OpenError::Unreadable { path, source })),
     };
     let problem = error.as_ref().map(|error| error.to_string().into());
-    (Loaded { file: Arc::new(file), identity, problem, read_ms: runtime.clock.unix_ms() }, error)
+    (Loaded { file: Arc::new(file), stat, problem, read_ms: runtime.clock.unix_ms() }, error)
 }
 
 fn millis(duration: Duration) -> u64 {

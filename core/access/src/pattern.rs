@@ -4,7 +4,7 @@ use dockless_oci::{RepositoryName, Tag};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The longest pattern in bytes. Repository names have at most 255.
+/// The maximum length of a pattern in bytes. Repository names have at most 255 bytes.
 pub const PATTERN_BYTES_MAX: usize = 255;
 
 /// A pattern for repository names or tags.
@@ -21,7 +21,9 @@ pub struct Pattern {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Token {
     Byte(u8),
+    /// `*`
     Component,
+    /// `**`
     Anything,
 }
 
@@ -49,7 +51,7 @@ pub enum PatternError {
     MatchesNothing {
         /// The pattern.
         pattern: String,
-        /// What it is for, and the format of those names.
+        /// The kind of name that the pattern is for, with a description of the valid names.
         names: &'static str,
         /// A similar pattern that can match.
         meant: Option<String>,
@@ -66,7 +68,7 @@ fn suggestion(meant: Option<&str>) -> String {
 }
 
 impl Pattern {
-    /// Parses a pattern for repository names. Refuses one that cannot match.
+    /// Parses a pattern for repository names. Refuses a pattern that no valid name matches.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         let pattern = Self::compile(text)?;
         let is_possible = |text: &str| can_match(text, |name| RepositoryName::parse(name).is_ok());
@@ -77,7 +79,7 @@ impl Pattern {
         Err(PatternError::MatchesNothing { pattern: text.to_owned(), names: REPOSITORIES, meant })
     }
 
-    /// Parses a pattern for tags. Refuses one that cannot match.
+    /// Parses a pattern for tags. Refuses a pattern that no valid tag matches.
     pub fn parse_tags(text: &str) -> Result<Self, PatternError> {
         let pattern = Self::compile(text)?;
         let is_possible = |text: &str| can_match(text, |name| Tag::parse(name).is_ok());
@@ -122,10 +124,12 @@ impl Pattern {
         self.text.split('*').next().unwrap_or_default()
     }
 
-    /// Whether the whole `name` matches. Takes at most pattern length x name length steps.
+    /// Whether the whole `name` matches. The number of steps is at most the length of the pattern times the length of
+    /// the name.
     pub fn matches(&self, name: &str) -> bool {
         let prefix = self.literal_prefix();
         let Some(rest) = name.strip_prefix(prefix) else { return false };
+        // Skip the tokens of the prefix, which has one token per byte.
         match &self.tokens[prefix.len()..] {
             [] => rest.is_empty(),
             [Token::Anything] => true,
@@ -134,7 +138,8 @@ impl Pattern {
     }
 }
 
-/// Whether any valid name matches. Replacing all stars by a letter or by nothing is enough to find out.
+/// Whether any valid name matches. It is enough to try two names: one with a letter in place of each star, and one with
+/// the stars removed.
 fn can_match(pattern: &str, is_name: impl Fn(&str) -> bool) -> bool {
     ["a", ""].iter().any(|star| is_name(&pattern.replace("**", star).replace('*', star)))
 }

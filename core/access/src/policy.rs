@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 use super::namespace::{Namespace, RuleKind};
 use super::pattern::Pattern;
 
-/// The most rules. Each request checks them, and a thousand take about ten microseconds.
+/// The maximum number of rules. Each request checks all rules, and a thousand take about ten microseconds.
 pub const RULES_MAX: usize = 1_000;
 
-/// The name for callers without credentials in rules.
+/// The user name that stands for callers without credentials. A rule with this name applies to everybody.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// The name for all callers with valid credentials in rules.
+/// The user name that stands for all callers with valid credentials.
 pub const AUTHENTICATED: &str = "*";
 
 /// An action in a repository.
@@ -49,7 +49,8 @@ impl Action {
 pub struct Rule {
     /// User names. `*` means all authenticated users, `anonymous` everybody.
     pub users: Vec<String>,
-    /// The repositories. `**` matches all except the reserved namespaces that must be named ([`Pattern::applies_to`]).
+    /// The repositories. `**` matches all of them, except in some reserved namespaces, such as that of volumes. A
+    /// pattern must spell out such a namespace ([`Pattern::applies_to`]).
     pub repositories: Vec<Pattern>,
     /// The allowed actions.
     pub actions: Vec<Action>,
@@ -57,7 +58,7 @@ pub struct Rule {
 
 impl Rule {
     /// Whether the rule applies to this user; `None` is a caller without credentials.
-    fn names(&self, user: Option<&str>) -> bool {
+    fn includes(&self, user: Option<&str>) -> bool {
         self.users.iter().any(|name| match (name.as_str(), user) {
             (ANONYMOUS, _) => true,
             (AUTHENTICATED, user) => user.is_some(),
@@ -71,16 +72,17 @@ impl Rule {
         self.users.iter().any(|name| name == user || name == AUTHENTICATED)
     }
 
-    /// Whether the rule applies to a repository for a user whom it names.
+    /// Whether the rule applies to a repository, given that it applies to `user`.
     fn covers(&self, user: Option<&str>, repository: &str) -> bool {
+        // Access through `anonymous` counts as public, and fewer reserved namespaces are open to it.
         let is_by_login = user.is_some_and(|user| self.names_login(user));
         let kind = if is_by_login { RuleKind::UserAccess } else { RuleKind::PublicAccess };
         self.repositories.iter().any(|pattern| pattern.applies_to(repository, kind))
     }
 
-    /// The widest audience that the rule has.
+    /// Public access if the rule applies to callers without credentials, and user access otherwise.
     pub(super) fn kind(&self) -> RuleKind {
-        if self.names(None) { RuleKind::PublicAccess } else { RuleKind::UserAccess }
+        if self.includes(None) { RuleKind::PublicAccess } else { RuleKind::UserAccess }
     }
 }
 
@@ -95,7 +97,7 @@ pub enum PolicyError {
     Empty {
         /// The rule, counted from 1.
         number: usize,
-        /// The empty list.
+        /// The name of the rule's field that is empty.
         member: &'static str,
     },
 }
@@ -117,11 +119,13 @@ impl Policy {
         Self::of_all(ANONYMOUS, &[Action::Pull])
     }
 
-    /// Every authenticated user may do everything, and nobody else anything: a password file without rules.
+    /// Every authenticated user may do everything, and other callers may do nothing. This is the policy for a password
+    /// file without rules.
     pub fn authenticated() -> Self {
         Self::of_all(AUTHENTICATED, &Action::ALL)
     }
 
+    /// A policy that allows `user` these actions in all repositories, including those in reserved namespaces.
     fn of_all(user: &str, actions: &[Action]) -> Self {
         let everything = Pattern::parse("**").expect("two stars are a pattern");
         let repositories =
@@ -158,7 +162,7 @@ impl Policy {
         self.rules_for(user, action).any(|rule| rule.covers(user, repository))
     }
 
-    /// As [`Policy::allows`], by a rule that names `user` or all who have logged in.
+    /// Like [`Policy::allows`], but counts only the rules that name `user` or all authenticated users.
     pub(super) fn allows_login(&self, user: &str, repository: &str, action: Action) -> bool {
         self.rules_for(Some(user), action)
             .any(|rule| rule.names_login(user) && rule.covers(Some(user), repository))
@@ -169,7 +173,7 @@ impl Policy {
         self.rules_for(user, action).next().is_some()
     }
 
-    /// The names in the rules that allow `action` in `repository`.
+    /// The user names of all rules that allow `action` in `repository`.
     pub(super) fn users<'a>(&'a self, repository: &'a str, action: Action) -> impl Iterator<Item = &'a str> {
         let rules = self.rules.iter().filter(move |rule| {
             rule.actions.contains(&action)
@@ -185,7 +189,7 @@ impl Policy {
         &self.rules
     }
 
-    /// Whether a rule names a user, or repositories below that name.
+    /// Whether any rule has `name` among its users, or has a pattern that begins with `name/`.
     pub(super) fn mentions(&self, name: &str) -> bool {
         let namespace = format!("{name}/");
         self.rules.iter().any(|rule| {
@@ -204,7 +208,7 @@ impl Policy {
     }
 
     fn rules_for<'a>(&'a self, user: Option<&'a str>, action: Action) -> impl Iterator<Item = &'a Rule> {
-        self.rules.iter().filter(move |rule| rule.actions.contains(&action) && rule.names(user))
+        self.rules.iter().filter(move |rule| rule.actions.contains(&action) && rule.includes(user))
     }
 }
 

@@ -1,4 +1,5 @@
-//! The set of repositories that everybody may pull, and the set that is withheld from all but administrators.
+//! The public repositories, which everybody may pull, and the withheld repositories, which only administrators may
+//! access.
 
 use std::collections::HashSet;
 
@@ -11,9 +12,10 @@ use crate::policy::Action;
 pub(crate) struct PublicRepositories {
     /// Exact names, of which there may be very many.
     pub(crate) names: HashSet<String>,
-    /// At most `PUBLIC_PATTERNS_MAX`, as each request tries them all.
+    /// The patterns with a star. There are at most `PUBLIC_PATTERNS_MAX`, because each request tries them all.
     pub(crate) patterns: Vec<Pattern>,
-    /// The repositories that only administrators reach, whatever else permits it: names, or `NAME/**`.
+    /// The repositories that only administrators may access, even if a rule allows others. Each entry is a repository
+    /// name or `NAMESPACE/**`.
     pub(crate) withheld: HashSet<String>,
 }
 
@@ -46,10 +48,10 @@ impl PublicRepositories {
         &self.patterns
     }
 
-    /// Prefixes that cover all public repositories; `None` if there are more than `limit`.
+    /// Name prefixes that together cover all public repositories; `None` if there are more than `limit` prefixes.
     pub(crate) fn prefixes(&self, limit: usize) -> Option<impl Iterator<Item = &str>> {
-        let few = self.names.len() + self.patterns.len() <= limit;
+        let is_within_limit = self.names.len() + self.patterns.len() <= limit;
         let names = self.names.iter().map(String::as_str);
-        few.then(|| names.chain(self.patterns.iter().map(Pattern::literal_prefix)))
+        is_within_limit.then(|| names.chain(self.patterns.iter().map(Pattern::literal_prefix)))
     }
 }

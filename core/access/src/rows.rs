@@ -1,4 +1,5 @@
-//! How accounts are stored in the ledger, the node's metadata store: the row formats, and the tables built from them.
+//! Stores accounts as key-value rows in the ledger, which is the node's metadata database. The submodules define the
+//! formats of the rows, and the in-memory tables that are built from the rows.
 
 pub(crate) mod directory;
 pub(crate) mod groups;

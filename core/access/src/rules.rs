@@ -16,15 +16,18 @@ use crate::workload::WorkloadIssuer;
 /// The rules in force, shared by the parts of [`Access`](crate::Access).
 pub(crate) type CurrentRules = Arc<ArcSwap<AccessRules>>;
 
-/// Whether logins are needed, who can log in, and what the settings grant. See [`Access::replace`](crate::Access::replace).
+/// Says whether logins are required, who can log in, and what the configuration allows. See
+/// [`Access::replace`](crate::Access::replace).
 #[derive(Clone)]
 pub struct AccessRules {
+    /// Whether logins are required. If not, access control is off.
     pub(crate) required: bool,
     pub(crate) settings: Settings,
     /// The rules for the users of the password file.
     pub(crate) policy: Arc<Policy>,
-    /// The rules for everybody else.
+    /// The rules for all other callers. Unlike `policy`, it allows nothing if no rules are configured.
     pub(crate) account_policy: Arc<Policy>,
+    /// Whether a rule lets callers without credentials push or delete.
     pub(crate) has_anonymous_writes: bool,
     pub(crate) issuers: Vec<Arc<WorkloadIssuer>>,
     pub(crate) provider: Option<Arc<dyn IdentityProvider>>,
@@ -32,7 +35,7 @@ pub struct AccessRules {
 }
 
 impl AccessRules {
-    /// Rules that require logins. Without `rules`, every user of the password file may do everything.
+    /// Creates rules that require logins. If `rules` is empty, every user of the password file may do everything.
     pub fn new(rules: Vec<Rule>, settings: Settings) -> Result<Self, OpenError> {
         let has_rules = !rules.is_empty();
         let account_policy = Arc::new(Policy::new(rules)?);
@@ -44,7 +47,8 @@ impl AccessRules {
 
     /// Everybody may do everything, and credentials are ignored.
     pub fn open() -> Self {
-        // Use an empty policy, so that a request that began under the earlier rules gains nothing.
+        // `required: false` is what allows everything. The policy stays empty, so that a request that began under the
+        // earlier rules gains no permissions.
         let policy = Arc::new(Policy::of_rules(Vec::new()));
         Self {
             required: false,
@@ -64,13 +68,13 @@ impl AccessRules {
         Self { provider, ..self }
     }
 
-    /// Lets the people of an LDAP directory log in, if there are accounts.
+    /// Lets the users of an LDAP directory log in. Has no effect unless the settings enable accounts.
     #[must_use]
     pub fn with_ldap(self, ldap: Option<Arc<Ldap>>) -> Self {
         Self { ldap: if self.settings.accounts { ldap } else { None }, ..self }
     }
 
-    /// What the groups of a user mean: each source of identities has its own settings.
+    /// The group rules that apply to a user. The LDAP directory and the OpenID provider each have their own.
     pub(crate) fn group_rules(&self, user: &User) -> &GroupRules {
         match &self.ldap {
             Some(ldap) if user.ldap_subject().is_some() => &ldap.settings.groups,
@@ -78,7 +82,7 @@ impl AccessRules {
         }
     }
 
-    /// Lets robots trust the tokens of these issuers.
+    /// Lets workloads, such as CI jobs, log in to robot accounts with the tokens of these issuers.
     #[must_use]
     pub fn with_issuers(self, issuers: Vec<Arc<WorkloadIssuer>>) -> Self {
         Self { issuers, ..self }

@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::Action;
 
-/// The most scopes of a token. docker requests at most two (a push that mounts blobs); tools that copy between
-/// repositories request some more.
+/// The maximum number of scopes in a token. docker requests at most two, for a push that mounts blobs. Tools that copy
+/// between repositories request a few more.
 pub const SCOPES_MAX: usize = 32;
 
-/// The longest scope in bytes: the longest repository name, and a list of all actions several times.
+/// The maximum length of a scope in bytes. It leaves room for the longest repository name, and for listing all actions
+/// several times.
 pub(super) const SCOPE_BYTES_MAX: usize = 512;
 
 /// A set of actions.
@@ -99,17 +100,17 @@ impl Scope {
     /// Parses a scope. `Ok(None)` for valid but unknown scopes, such as `registry:metrics:*`. Unknown actions are
     /// dropped, and `*` means all actions in the repository. A class after the type (`repository(plugin)`) is ignored.
     pub fn parse(text: &str) -> Result<Option<Self>, ScopeError> {
-        // Errors repeat only a bounded part of untrusted input.
-        let form = || ScopeError::Form(text.chars().take(100).collect());
+        // Shorten the text in the error, because it is untrusted input.
+        let malformed = || ScopeError::Form(text.chars().take(100).collect());
         if text.len() > SCOPE_BYTES_MAX {
-            return Err(form());
+            return Err(malformed());
         }
-        let (kind, rest) = text.split_once(':').ok_or_else(form)?;
-        let (name, actions) = rest.rsplit_once(':').ok_or_else(form)?;
+        let (kind, rest) = text.split_once(':').ok_or_else(malformed)?;
+        let (name, actions) = rest.rsplit_once(':').ok_or_else(malformed)?;
         let kind = kind.split_once('(').map_or(kind, |(kind, _class)| kind);
         match (kind, name) {
             ("repository", name) => {
-                let name = RepositoryName::parse(name).map_err(|_| form())?;
+                let name = RepositoryName::parse(name).map_err(|_| malformed())?;
                 Ok(Some(Self { resource: Resource::Repository(name), actions: read_actions(actions) }))
             }
             ("registry", "catalog") if actions.split(',').any(|action| action == "*") => {
@@ -185,7 +186,7 @@ impl From<&Scope> for ScopeClaim {
 }
 
 impl ScopeClaim {
-    /// The scope; `None` if it is unknown.
+    /// Parses the claim into a scope; `None` if the scope is unknown or invalid.
     pub(super) fn scope(&self) -> Option<Scope> {
         Scope::parse(&format!("{}:{}:{}", self.kind, self.name, self.actions.join(","))).ok().flatten()
     }

@@ -9,10 +9,11 @@ use dockless_runtime::disk::read_file;
 use dockless_runtime::{Disk, ProblemKind, Reporter, Runtime};
 use parking_lot::Mutex;
 
-/// The largest file. A bundle of all public certificate authorities has about 200 KiB.
+/// The maximum size of a file. A bundle of all public certificate authorities has about 200 KiB.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// A file is read again at most this often, because some secrets are needed for each request.
+/// The minimum time between two reads of a file. Some secrets are needed for each request, which would otherwise read
+/// the file every time.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
 const UNREADABLE: ProblemKind = ProblemKind::warning(
@@ -26,7 +27,7 @@ const UNREADABLE: ProblemKind = ProblemKind::warning(
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is not UTF-8 text; save it as UTF-8")]
 pub struct NotText {
-    /// Counted from 1.
+    /// The first invalid line, counted from 1. Always 1 for invalid UTF-16.
     pub line: usize,
 }
 
@@ -53,15 +54,15 @@ fn decode(bytes: &[u8]) -> Result<String, NotText> {
         [0xef, 0xbb, 0xbf, rest @ ..] => rest,
         rest => rest,
     };
-    let readable = match std::str::from_utf8(text) {
+    let valid_bytes = match std::str::from_utf8(text) {
         Err(error) => error.valid_up_to(),
-        // Refuse NUL bytes: UTF-16 without a byte-order mark is valid UTF-8 with many of them.
+        // Refuse NUL bytes, because UTF-16 without a byte-order mark looks like valid UTF-8 with many NUL bytes.
         Ok(text) => match text.find('\0') {
             None => return Ok(text.to_owned()),
             Some(zero) => zero,
         },
     };
-    let line = 1 + text[..readable].iter().filter(|byte| **byte == b'\n').count();
+    let line = 1 + text[..valid_bytes].iter().filter(|byte| **byte == b'\n').count();
     Err(NotText { line })
 }
 
@@ -83,7 +84,8 @@ fn read_line(disk: &dyn Disk, path: &Path) -> io::Result<String> {
     }
 }
 
-/// A secret of one line: a fixed value, or that of a file that may be renewed while the node runs. Clones share it.
+/// A one-line secret. It is either a fixed value, or comes from a file that may be renewed while the node runs. Clones
+/// share the value.
 #[derive(Clone)]
 pub struct SecretSource {
     path: Option<PathBuf>,
@@ -92,9 +94,9 @@ pub struct SecretSource {
 
 struct State {
     value: String,
-    /// By the monotonic clock.
+    /// The earliest time at which the file is read again, by the monotonic clock.
     next_read: Duration,
-    /// Created by the first reload.
+    /// Reports failed reloads to the operator. The first reload creates it.
     reporter: Option<Reporter>,
 }
 
@@ -109,7 +111,8 @@ impl SecretSource {
         self.state.lock().value.clone()
     }
 
-    /// The current value. While the file is missing or invalid, as it may be during a renewal, the last one stays in use.
+    /// The current value. While the file is missing or invalid, as it may be during a renewal, the previous value stays
+    /// in use.
     pub async fn current(&self, runtime: &Runtime) -> String {
         if let Some(path) = &self.path
             && self.is_due(runtime.clock.monotonic())
@@ -123,6 +126,7 @@ impl SecretSource {
         self.loaded()
     }
 
+    /// Whether the file should be read now. If so, also schedules the next read.
     fn is_due(&self, now: Duration) -> bool {
         let mut state = self.state.lock();
         let due = state.next_read <= now;

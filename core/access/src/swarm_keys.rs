@@ -1,4 +1,7 @@
 //! The keys with which the members of a swarm accept each other's tokens, sessions and signatures.
+//!
+//! A swarm is a group of nodes, its members, that form one registry. They share the keys as key-value rows in their
+//! metadata databases. A *token key* is a secret that signs tokens; a *row key* is the name of a row.
 
 use dockless_oci::hex;
 use dockless_runtime::Runtime;
@@ -11,11 +14,12 @@ use crate::rows::directory::TOKEN;
 use crate::rows::record::{Token, decode, encode};
 use crate::token::KEY_BYTES;
 
-/// Maximum number of keys whose tokens are accepted; an invalid token is checked against each. A member creates a key
-/// only if it reaches no member that has a key.
+/// The maximum number of token keys that are accepted. An invalid token is checked against each of them.
+///
+/// A member creates a token key only if it reaches no member that has one.
 const KEYS_MAX: usize = 32;
 
-/// The value of a row below [`TOKEN_KEY_ROWS`].
+/// The value of a row whose row key begins with [`TOKEN_KEY_ROWS`].
 #[derive(Serialize, Deserialize)]
 struct KeyRow {
     created_ms: u64,
@@ -23,17 +27,20 @@ struct KeyRow {
     secret: String,
 }
 
-/// Creates a token key, and returns the key and value of its row. `exclusions` is the number of members excluded from
-/// the swarm so far.
+/// Creates a token key, and returns its row key and row value.
+///
+/// `exclusions` is the number of members that have been excluded from the swarm so far. The row key ends in
+/// `EXCLUSIONS-RANDOM`.
 pub fn token_key_row(runtime: &Runtime, exclusions: usize) -> (String, String) {
     let row = KeyRow { created_ms: runtime.clock.unix_ms(), secret: hex_id(&*runtime.entropy, KEY_BYTES) };
     (format!("{TOKEN_KEY_ROWS}{exclusions}-{}", hex_id(&*runtime.entropy, 16)), encode(row))
 }
 
-/// Whether a token key was created before the latest exclusion, so that an excluded machine may have it.
+/// Whether the token key with the row key `key` was created before the latest exclusion. If so, an excluded machine may
+/// know it.
 ///
 /// `exclusions` is the current number of exclusions. That number only grows, so it is enough to compare it with the
-/// number in the row's key.
+/// number in the row key.
 pub fn is_exposed_key(key: &str, exclusions: usize) -> bool {
     let exclusions_at_creation =
         key.strip_prefix(TOKEN_KEY_ROWS).and_then(|id| id.split_once('-')?.0.parse().ok());
@@ -51,7 +58,8 @@ impl Access {
         guard.signer.set_shared_keys(&keys.take(KEYS_MAX).collect::<Vec<_>>(), signs);
     }
 
-    /// If the row is a token, stores the derived secret for object storage in it, because no other node can derive it.
+    /// If the row describes an account's token, adds the token's S3 secret key to the row. This node derives that
+    /// secret from its own signing key, so no other node can derive it.
     pub fn add_signing_secret(&self, key: &str, row: &mut String) {
         if let Some(guard) = &self.prepared_guard
             && let Some(id) = key.strip_prefix(TOKEN)

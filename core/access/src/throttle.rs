@@ -1,8 +1,8 @@
 //! Slows down password guessing without locking accounts.
 //!
-//! The attempts of a client are checked one at a time, and after some failures each further one delays the next attempt.
-//! The delay comes before the check, so a client learns nothing by sending guesses in parallel or by disconnecting early.
-//! Failures at one address never delay another address.
+//! The attempts of a client wait in a queue and are checked one at a time. After a few failures, each further failure
+//! delays the next attempt. The delay comes before the check, so a client learns nothing by sending guesses in parallel
+//! or by disconnecting early. Failures at one address never delay another address.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,24 +15,25 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::error::Refusal;
 
-/// Failures without a delay for one user at one address: some typing errors.
+/// The number of failures after which delays begin for one user at one address. It allows for a few typing errors.
 const FREE_PER_USER: u32 = 5;
 
-/// Failures without a delay for all users at one address, which may be that of a whole office.
+/// The number of failures after which delays begin for all users at one address. A whole office may share the address.
 const FREE_PER_ADDRESS: u32 = 30;
 
 /// The delays after further failures. The maximum is low enough for other users at the same address to tolerate.
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
-/// How long an attempt waits in a queue before it is told to come back. docker gives up after 15 s.
+/// How long an attempt waits in a queue before it is refused as one of too many. docker gives up after 15 s.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Failures are forgotten after so long without another one.
+/// Failures are forgotten after this much time without a new failure.
 const FORGET_AFTER: Duration = Duration::from_secs(15 * 60);
 
-/// The most queues of each kind, at about 300 bytes each.
+/// The maximum number of queues for users, and likewise for addresses. Each queue takes about 300 bytes.
 const QUEUES_MAX: usize = 16_384;
 
+/// Attempts form a queue by waiting for this mutex.
 type Queue = Arc<Mutex<History>>;
 
 #[derive(Clone, Copy, Default)]
@@ -46,7 +47,7 @@ struct History {
 /// The recent failures of clients.
 pub(crate) struct Throttle {
     clock: Arc<dyn Clock>,
-    /// By address and the hash of the user name, which may be of any length.
+    /// A queue for each pair of address and user name. The name is hashed, because it may be of any length.
     users: Lru<(Option<IpAddr>, [u8; 32]), Queue>,
     addresses: Lru<IpAddr, Queue>,
 }
@@ -70,17 +71,18 @@ impl Throttle {
     pub(crate) async fn admit(&self, address: Option<IpAddr>, user: &str) -> Result<Attempt, Refusal> {
         let address = address.map(network_of);
         let key = (address, Sha256::digest(user).into());
-        let of_user = self.wait(self.users.get_or_insert_with(&key, 0, Queue::default)).await?;
+        let user_history = self.wait(self.users.get_or_insert_with(&key, 0, Queue::default)).await?;
         let mut charged = Vec::new();
-        // A user who has logged in from here before does not wait for the failures of other names.
+        // Wait in the queue of the address too, unless the user has logged in from this address before. Such a user is
+        // not delayed by the failures of other user names.
         if let Some(address) = address
-            && !of_user.has_succeeded
+            && !user_history.has_succeeded
         {
-            let of_address =
+            let address_history =
                 self.wait(self.addresses.get_or_insert_with(&address, 0, Queue::default)).await?;
-            charged.push(self.charge(of_address, FREE_PER_ADDRESS));
+            charged.push(self.charge(address_history, FREE_PER_ADDRESS));
         }
-        charged.push(self.charge(of_user, FREE_PER_USER));
+        charged.push(self.charge(user_history, FREE_PER_USER));
         Ok(Attempt(charged))
     }
 
@@ -122,7 +124,8 @@ impl Attempt {
         }
     }
 
-    /// The password was not found wrong, so the attempt does not count.
+    /// Takes back the recorded failure without recording a success. For an attempt that ended without showing that the
+    /// password is wrong.
     pub(crate) fn cancel(self) {
         for Charge { mut history, before } in self.0 {
             *history = before;

@@ -1,7 +1,10 @@
 //! The node's own JSON Web Tokens, signed with HMAC-SHA256 (`HS256`, RFC 7518, section 3.2).
 //!
-//! Only tokens in the exact format written here or in `agent.rs` are accepted: a fixed header, so that a token cannot choose how it is
-//! verified. The signature is checked before anything is parsed.
+//! Only tokens in the exact format written here or in `agent.rs` are accepted. Their header is fixed, so that a token
+//! cannot choose how it is verified. The signature is checked before anything is parsed.
+//!
+//! Several nodes can form a cluster or a swarm, whose members share signing keys. An *agent* is a node that serves
+//! pulls on behalf of a cluster. It gets only a public key, so it can verify tokens but cannot issue them.
 
 mod agent;
 
@@ -15,11 +18,13 @@ pub use self::agent::TokenKey;
 use super::jwt::{self, Jwt};
 use super::scope::ScopeClaim;
 
-/// The longest token in bytes. Most proxies and servers accept header lines of 8 KiB. 32 scopes with the longest names
-/// do not fit, and such a token is refused when it is issued.
+/// The maximum length of a token in bytes, because most proxies and servers accept header lines of up to 8 KiB.
+///
+/// A token that would be longer is not issued. That happens, for example, with 32 scopes for the longest repository
+/// names.
 pub const TOKEN_BYTES_MAX: usize = 7_680;
 
-/// The length of the signing key: that of the hash (RFC 7518, section 3.2).
+/// The length of the signing key, which equals the output length of SHA-256 (RFC 7518, section 3.2).
 pub const KEY_BYTES: usize = 32;
 
 /// `{"alg":"HS256","typ":"JWT"}`
@@ -27,6 +32,7 @@ const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 
 /// Signs and verifies tokens.
 pub(super) struct Signer {
+    /// The node's own key.
     mac: Hmac<Sha256>,
     /// The keys shared with other members. Tokens that the node signed with its own key stay valid.
     shared: RwLock<SharedKeys>,
@@ -62,10 +68,12 @@ pub(super) struct Claims {
     /// The granted scopes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) access: Vec<ScopeClaim>,
-    /// A fingerprint of the hash of the password or token of the login. Access tokens of older nodes have none.
+    /// A fingerprint (keyed hash) that ties the token to the password or token with which the caller logged in.
+    ///
+    /// It is computed from the stored hash of that credential. Access tokens from older nodes have no fingerprint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) password: Option<String>,
-    /// The id of the personal token or robot's token with which the caller logged in.
+    /// If the caller logged in with a personal token or the token of a robot account, the id of that token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) via: Option<String>,
 }
@@ -92,7 +100,7 @@ impl Signer {
         Self { mac: keyed(key), shared: RwLock::default() }
     }
 
-    /// Accepts the tokens of these keys, and signs with the first if `signs` is set.
+    /// Accepts the tokens that were signed with these keys. If `signs` is set, the first key signs new tokens.
     pub(super) fn set_shared_keys(&self, keys: &[[u8; KEY_BYTES]], signs: bool) {
         let accepted = keys.iter().map(keyed).collect();
         *self.shared.write() = SharedKeys { accepted, signs };
@@ -124,7 +132,8 @@ impl Signer {
         jwt::encode(HEADER, claims, |signed| Some(self.signature(signed))).expect("HMAC cannot fail")
     }
 
-    /// As [`Signer::sign`], in the form that agents can verify with the returned key.
+    /// Like [`Signer::sign`], but signs with Ed25519. Also returns the public key with which agents can verify the
+    /// token.
     pub(super) fn sign_for_agents(&self, claims: &Claims) -> Option<(String, TokenKey)> {
         let seed = seed_for_agents(self.current());
         agent::sign(&seed, claims).zip(TokenKey::of_seed(&seed))
@@ -157,11 +166,11 @@ impl Signer {
         self.accepted().any(|mac| claims.password == Some(fingerprint(mac, secret)))
     }
 
-    /// Derives the secret for object storage of the token with this id and hash: 160 bits in hexadecimal, the same
-    /// number of characters as an AWS secret key.
+    /// Derives the S3 secret key for the personal or robot token with this id and hash. It has 160 bits in hexadecimal,
+    /// which is as many characters as an AWS secret key.
     pub(super) fn signing_secret(&self, id: &str, hash: &str) -> String {
         let mut mac = self.mac.clone();
-        // Nothing else that is signed with this key begins so.
+        // The prefix separates this use of the key from all others: no other signed message begins with it.
         mac.update(format!("object storage\0{id}\0{hash}").as_bytes());
         hex::encode(&mac.finalize().into_bytes()[..20])
     }
@@ -177,8 +186,9 @@ fn keyed(key: &[u8; KEY_BYTES]) -> Hmac<Sha256> {
     Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
+/// Derives the seed of the Ed25519 key pair from an HMAC key.
 fn seed_for_agents(mac: Hmac<Sha256>) -> [u8; 32] {
-    // Nothing else that is signed with this key begins so.
+    // The prefix separates this use of the key from all others: no other signed message begins with it.
     mac.chain_update(b"agents\0").finalize().into_bytes().into()
 }
 

@@ -1,5 +1,6 @@
-//! Logins of workloads: a CI job or a pod shows an OpenID Connect token of its platform as the password of a robot
-//! ([ADR 14](../../../docs/internals/adr/0014-scans-and-workloads.md)).
+//! Logins of workloads, such as CI jobs and pods. A workload gets an OpenID Connect token from its platform, and
+//! presents the token as the password of a robot account ([ADR
+//! 14](../../../docs/internals/adr/0014-scans-and-workloads.md)).
 
 mod keys;
 
@@ -16,7 +17,7 @@ use crate::secret_file::SecretSource;
 /// How far the issuer's clock may be ahead.
 const CLOCK_SKEW_S: u64 = 60;
 
-/// The longest token. Those of GitHub and GitLab have about 2 KiB.
+/// The maximum length of a token. The tokens of GitHub and GitLab have about 2 KiB.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// A platform that issues tokens to its workloads.
@@ -32,7 +33,7 @@ pub struct IssuerSettings {
     pub keys: IssuerKeys,
     /// Additional trusted certificates, PEM.
     pub ca: Option<Vec<u8>>,
-    /// The token with which the node asks for the keys.
+    /// The bearer token that the node sends when it requests the public keys.
     pub bearer: Option<SecretSource>,
 }
 
@@ -61,6 +62,7 @@ struct Header {
     kid: Option<String>,
 }
 
+/// The claims that say who issued a token, for whom, and for which period.
 #[derive(Deserialize)]
 pub(crate) struct Validity {
     pub(crate) iss: String,
@@ -72,12 +74,13 @@ pub(crate) struct Validity {
 }
 
 impl WorkloadIssuer {
-    /// Checks the settings, and reads a file with keys. Keys at a URL are not fetched before the first login. Blocks.
+    /// Checks the settings, and reads the keys if they are in a file. Keys at a URL are not fetched before the first
+    /// login. Blocks.
     pub fn new(runtime: &Runtime, settings: IssuerSettings) -> Result<Self, ProviderError> {
         Ok(Self { keys: KeyCache::new(runtime, &settings)?, settings })
     }
 
-    /// Checks a token that names this issuer.
+    /// Checks a token whose claim `iss` is this issuer. The error says why the token is refused.
     pub(crate) async fn verify(
         &self,
         jwt: &Jwt<'_>,
@@ -110,5 +113,6 @@ impl WorkloadIssuer {
 
 /// Whether a password has the form of a JSON Web Token.
 pub(crate) fn is_token(password: &str) -> bool {
+    // `eyJ` is how the Base64 encoding of the JSON header begins.
     password.starts_with("eyJ") && Jwt::split(password).is_some()
 }

@@ -1,8 +1,11 @@
 //! Records and looks up the author of each push or deletion: the user who made it.
 //!
-//! The commands of the ledger (the metadata database) have no field for a user, so user names are separate rows,
-//! written just after the change. A cluster replicates these rows. A member of a swarm asks for the rows when it learns
-//! of a change, and stores a copy.
+//! The ledger (the metadata database) changes by numbered commands. A command has no field for a user, so user names
+//! are stored in separate rows, which are written just after the change.
+//!
+//! The nodes of a cluster share one ledger, which replicates these rows. In a swarm, each member has its own ledger.
+//! When a member learns of a change, it asks for the rows and stores a copy. The *holders* of a repository are the
+//! members that have a replica of it.
 
 mod rows;
 
@@ -24,27 +27,31 @@ use crate::jobs::{JobError, QueryHandler, Rank, Topology, Unanswered};
 /// The kind of the queries between members.
 const KIND: &str = "authors";
 
-/// How long a list waits for other members, in each of its two rounds. The list is useful without the user names.
+/// The timeout of each step of a lookup at other members. It is short, because a list of tags or changes is useful even
+/// without the user names.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// The maximum number of keys in one query.
 const KEYS_MAX: usize = 1_000;
 
-/// The pause after rows were written or fetched, so that a busy node handles many at once.
+/// The pause between two rounds of writing or fetching rows, so that a busy node handles many rows at once.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// The pause after a failure, as on a full disk.
+/// The pause after a failure, such as a full disk.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// How far a deletion's timestamp may differ from its time, because the members' clocks differ a little.
+/// How far the time in an author's row may differ from the time of the deletion, because the members' clocks differ a
+/// little.
 const STAMP_LEAD_MS_MAX: u64 = 100;
 
 /// How often old rows are deleted.
 const SWEEP_EVERY: Duration = Duration::from_secs(6 * 3600);
 
-/// How long after a change its author is waited for: on the node that made it, and in a cluster.
+/// Outside a cluster, how long after a change a lookup waits for the author to be recorded.
 const RECORDED_WITHIN: Duration = Duration::from_millis(100);
+/// In a cluster, how long after a change a lookup waits for the author to be replicated.
 const REPLICATED_WITHIN: Duration = Duration::from_millis(600);
+/// The polling interval while a lookup waits for an author.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// What is known about the origin of a change.
@@ -55,7 +62,7 @@ pub struct Author {
     pub request: Option<Arc<Requester>>,
 }
 
-/// Finds the users behind changes, at any member.
+/// Finds the user who made a change, whichever member received the change.
 pub struct Authors {
     local: Arc<LocalStorage>,
     holders: Holders,
@@ -83,7 +90,7 @@ impl Authors {
         authors
     }
 
-    /// The user who last set each tag to its manifest.
+    /// For each pair of tag and manifest, the user who last pointed the tag to that manifest.
     pub fn of_tags<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -132,7 +139,7 @@ impl Authors {
         Ok(self.latest(changes).await?.into_iter().zip(times).map(user).collect())
     }
 
-    /// The users of the changes of these commands, in their order.
+    /// The author of each change in these commands, in the order of the changes.
     pub(crate) async fn of_commands(
         &self,
         commands: &[CommandChanges],
@@ -142,8 +149,8 @@ impl Authors {
         Ok(wanted.iter().map(|change| change.entry_in(&found).map(|(_, user)| user.clone())).collect())
     }
 
-    /// The author of the change with this number in a command. If the command was applied just now, waits briefly for
-    /// the author to be recorded.
+    /// The author of the change at position `number` in a command. If the command was applied just now, waits briefly
+    /// for the author to be recorded.
     pub async fn of_change(&self, command: &CommandChanges, number: usize) -> Result<Author, Error> {
         let clock = &self.local.runtime.clock;
         let wanted = Wanted::of_command(command).nth(number);
@@ -152,14 +159,14 @@ impl Authors {
         let age = Duration::from_millis(clock.unix_ms().saturating_sub(command.time_ms.unwrap_or(0)));
         let wait_max = if is_cluster { REPLICATED_WITHIN } else { RECORDED_WITHIN };
         let until = clock.monotonic() + wait_max.saturating_sub(age);
-        let is_of_other_member = wanted.member.is_some();
+        let is_remote_change = wanted.member.is_some();
         loop {
             let request =
-                if is_of_other_member { None } else { self.local.unsaved_authors.request(command.index) };
+                if is_remote_change { None } else { self.local.unsaved_authors.request(command.index) };
             let found = self.find(std::slice::from_ref(&wanted)).await?;
             let user = wanted.entry_in(&found).map(|(_, user)| user.clone());
             let is_found = user.is_some() || request.is_some();
-            if is_found || is_of_other_member || clock.monotonic() >= until {
+            if is_found || is_remote_change || clock.monotonic() >= until {
                 return Ok(Author { user, request });
             }
             clock.sleep(POLL_EVERY).await;
@@ -173,7 +180,7 @@ impl Authors {
             let view = self.local.view()?;
             let this_node = view.member()?.map(|member| member.node);
             for change in &changes {
-                // In a swarm, the last change of a tag names the member that knows the user.
+                // In a swarm, find the member that made the last change of the tag, because that member knows the user.
                 let last_change = match &change.tag {
                     Some(tag) if this_node.is_some() => {
                         view.change(&change.repository, &Reference::Tag(tag.clone()))?
@@ -192,7 +199,8 @@ impl Authors {
         Ok(wanted.iter().map(|change| change.entry_in(&found).cloned()).collect())
     }
 
-    /// Reads the entries that this node has. In a swarm, asks other members for the missing ones.
+    /// Reads the entries (times and users) that this node has. In a swarm with logins, asks other members for the
+    /// missing entries.
     async fn find(&self, wanted: &[Wanted]) -> Result<BTreeMap<Key, Entries>, Error> {
         let mut found = self.read(wanted.iter().map(|change| change.key.clone()).collect()).await?;
         if self.local.view()?.member()?.is_some_and(|member| member.accounts) {
@@ -209,7 +217,7 @@ impl Authors {
         self.local.runtime.blocking("read authors", move || rows::read(&view, &keys, &unsaved)).await?
     }
 
-    /// Asks the members that made the changes, and the replica holders in place of those that do not answer.
+    /// Asks the members that made the changes. If a member does not answer, asks the holders of the repository instead.
     async fn fetch(&self, wanted: Vec<&Wanted>) -> BTreeMap<Key, Entries> {
         let mut by_member = BTreeMap::<String, Vec<&Key>>::new();
         for Wanted { key, member, .. } in wanted {
@@ -233,7 +241,8 @@ impl Authors {
         found
     }
 
-    /// Returns the answers, and the keys of the members that are gone or silent.
+    /// Asks each member for its keys. Returns the answers, and the keys that remain open because their member has left
+    /// or did not answer.
     async fn ask<'a>(
         &self,
         by_member: BTreeMap<String, Vec<&'a Key>>,
@@ -272,7 +281,7 @@ impl Authors {
         (found, unanswered)
     }
 
-    /// Writes the users of this node's latest commands.
+    /// Writes the rows for this node's latest commands, whose users are only in memory so far.
     pub async fn save(&self) -> Result<(), Error> {
         let unsaved = self.local.unsaved_authors.list();
         let view = self.local.view()?;
@@ -286,11 +295,13 @@ impl Authors {
         Ok(())
     }
 
-    /// Fetches and keeps the users of the next changes that other members have made. Returns false at the end.
+    /// Fetches and stores the authors of the next batch of changes that other members have made. Returns `false` if no
+    /// changes are left.
     async fn fetch_next(&self, follower: &mut EventFollower) -> Result<bool, Error> {
         let commands = {
             let view = self.local.view()?;
             if !view.member()?.is_some_and(|member| member.accounts) {
+                // Skip all changes, because only a swarm with logins has authors to fetch.
                 *follower = EventFollower::after(view.index());
             }
             if follower.is_at_end(&view) {
@@ -306,12 +317,12 @@ impl Authors {
     }
 }
 
-/// A change whose user is looked for.
+/// A change whose author is being looked up.
 struct Wanted {
     key: Key,
     /// Its time; `None` for the latest change with that key.
     at_ms: Option<u64>,
-    /// The other member of the swarm that made it.
+    /// The member of the swarm that made the change; `None` unless it was another member.
     member: Option<String>,
 }
 
@@ -340,6 +351,7 @@ impl QueryHandler for Authors {
     }
 }
 
+/// Saves new authors, and regularly deletes old rows. Returns `None` when `Authors` has been dropped.
 async fn keep_saving(authors: Weak<Authors>) -> Option<()> {
     let (clock, added) = {
         let local = &authors.upgrade()?.local;
@@ -353,6 +365,7 @@ async fn keep_saving(authors: Weak<Authors>) -> Option<()> {
         if sweep_at <= clock.monotonic() {
             sweep_at = clock.monotonic() + SWEEP_EVERY;
             let workers = authors.holders.jobs.workers();
+            // In a cluster, only the leader deletes old rows, because the deletions are replicated.
             if workers.topology != Topology::Cluster || workers.own.rank == Rank::Leader {
                 result = result.and(rows::sweep(&authors.local).await);
             }
@@ -366,6 +379,7 @@ async fn keep_saving(authors: Weak<Authors>) -> Option<()> {
     }
 }
 
+/// Fetches the authors of other members' changes as they arrive. Returns `None` when the node stops.
 async fn keep_fetching(authors: Weak<Authors>) -> Option<()> {
     let (clock, mut applied) = {
         let local = &authors.upgrade()?.local;

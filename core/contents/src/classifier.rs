@@ -1,7 +1,7 @@
-//! Tells images from attachments: signatures, attestations and SBOMs.
+//! Distinguishes images from attachments, such as signatures, attestations and SBOMs.
 //!
-//! Attachments need no signature of their own, so an image must not pass as an attachment. The pusher chooses types and
-//! annotations, so the content decides.
+//! Attachments need no signature of their own, so an image must not pass as an attachment. Whoever pushes a manifest
+//! can choose its media types and annotations freely, so the decision rests on the content.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,14 @@ use serde::de::IgnoredAny;
 use crate::manifest_parts::{ManifestParts, STATEMENTS, is_empty_config};
 use crate::reader::Reader;
 
-/// The entries of each cache: the manifests and layers of a few thousand images.
+/// The capacity of each cache. It is enough for the manifests and layers of a few thousand images.
 const REMEMBERED_MAX: usize = 20_000;
 
-/// The most bytes that are read to check that an attachment is text. Large SBOMs have some 50 MB.
+/// The maximum number of bytes that are read to check that an attachment is text. Large SBOMs have about 50 MB.
 const TEXT_BYTES_MAX: u64 = 256 << 20;
 
-/// The maximum number of tags of a manifest that are read. An attachment has only one tag.
+/// The maximum number of tags that are read for one manifest. An attachment has only one tag, so a manifest that
+/// reaches this limit counts as an image.
 const TAGS_MAX: usize = 8;
 
 /// The largest config that is read. A manifest with a larger config counts as runnable.
@@ -30,19 +31,19 @@ const CONFIG_BYTES_MAX: usize = 4 << 20;
 /// How a manifest is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Wanted {
-    /// A manifest by a tag of an image. It cannot be an attachment.
+    /// The client asks for an ordinary tag. The manifest cannot be an attachment.
     Image,
-    /// A manifest by its digest.
+    /// The client asks for a digest.
     Digest,
-    /// A manifest by a tag such as `sha256-HEX.sig`.
+    /// The client asks for a signature tag, such as `sha256-HEX.sig`.
     SignatureTag,
-    /// A manifest that references a requested blob. An index that lists blobs is not covered by the signature of one of
-    /// its entries.
+    /// The client asks for a blob that the manifest references. If the manifest is an index that lists blobs, the
+    /// signature of one of its entries does not cover it.
     ForBlob,
 }
 
 impl Wanted {
-    /// How a client asks for a manifest by this name.
+    /// Classifies a request for a manifest by its tag or digest.
     pub fn of(reference: &Reference) -> Self {
         match reference {
             Reference::Digest(_) => Self::Digest,
@@ -52,7 +53,7 @@ impl Wanted {
     }
 }
 
-/// Tells images that can run from signatures, attestations and other artifacts.
+/// Distinguishes runnable images from signatures, attestations and other artifacts.
 pub struct Classifier {
     reader: Arc<Reader>,
     /// Whether a blob is text.
@@ -66,7 +67,8 @@ impl Classifier {
         Self { reader, texts: Lru::new(REMEMBERED_MAX), runnable: Lru::new(REMEMBERED_MAX) }
     }
 
-    /// Whether a manifest belongs to another one, has no tag of an image, and cannot run.
+    /// Whether a manifest is an attachment: it belongs to another manifest, has only signature tags or none, and cannot
+    /// run.
     pub async fn is_attachment(
         &self,
         context: &RequestContext,
@@ -76,6 +78,7 @@ impl Classifier {
         let parts = ManifestParts::of(manifest);
         let tags = self.reader.local.view()?.tags_of(&context.repository, &manifest.digest, TAGS_MAX)?;
         let has_image_tag = tags.len() == TAGS_MAX || tags.iter().any(|tag| signature_subject(tag).is_none());
+        // A statement is a layer with an attestation or a cosign signature.
         let is_statement = |layer: &Descriptor| STATEMENTS.contains(&layer.media_type.as_str());
         let is_attached = parts.subject.is_some()
             || wanted == Wanted::SignatureTag
@@ -84,13 +87,14 @@ impl Classifier {
         if wanted == Wanted::Image || has_image_tag || !is_attached || parts.is_unreadable {
             return Ok(false);
         }
-        // No engine unpacks layers that the config does not list. The config's media type proves nothing: some engines
-        // ignore it.
+        // A manifest with an empty config cannot run, because no container engine unpacks layers that the config does
+        // not list. Check the digest of the config, because some engines ignore its media type.
         if parts.config.as_ref().is_some_and(|config| is_empty_config(&config.digest)) {
             return Ok(true);
         }
-        // An index has no layers, and its entries are checked when they are pulled.
-        // cosign gives its signatures the config of an image. Text holds no program and no compressed archive.
+        // Otherwise all layers must be text, which can hold neither a program nor a compressed archive. This admits
+        // cosign's signatures, which have the config of an image. An index passes because it has no layers; its entries
+        // are checked when they are pulled.
         let mut bytes_left = TEXT_BYTES_MAX;
         for layer in parts.layers() {
             let is_archive = layer.media_type.contains(".tar");
@@ -101,6 +105,8 @@ impl Classifier {
         Ok(true)
     }
 
+    /// Whether a blob is text. Deducts its size from `bytes_left` unless the result is cached. A blob that is missing,
+    /// or larger than `bytes_left`, does not count as text.
     async fn is_text(
         &self,
         context: &RequestContext,
@@ -157,7 +163,8 @@ impl Classifier {
     ) -> Result<bool, Error> {
         let parts = ManifestParts::of(manifest);
         let Some(config) = &parts.config else { return Ok(parts.is_unreadable) };
-        // podman goes by the type of the config, docker by its content.
+        // Check both the media type and the content of the config, because podman decides by the type and docker by the
+        // content.
         let image_types = [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG];
         if !config.media_type.as_deref().is_some_and(|kind| image_types.contains(&kind)) {
             let content = self.reader.fetcher.read_blob(context, &config.digest, CONFIG_BYTES_MAX).await?;
@@ -165,14 +172,15 @@ impl Classifier {
                 return Ok(false);
             }
         }
-        // cosign and BuildKit give signatures and attestations the config of an image. Their layers are text.
+        // Check the layers too, because cosign and BuildKit give signatures and attestations the config of an image.
+        // Unlike an image, those artifacts have only text layers.
         let mut bytes_left = TEXT_BYTES_MAX;
         for layer in parts.layers() {
             if layer.media_type.contains(".tar") {
                 return Ok(true);
             }
             if !self.is_text(context, &layer.digest, &mut bytes_left).await? {
-                // A missing blob is no text either. Fail for it, so that the result is not cached.
+                // `is_text` is also false for a missing blob. Fail in that case, so that the result is not cached.
                 self.reader.blob_size(context, &layer.digest).await?;
                 return Ok(true);
             }
@@ -181,7 +189,8 @@ impl Classifier {
     }
 }
 
-/// Whether an engine might find `rootfs` in a config. Go ignores the case of names, and accepts more than strict JSON.
+/// Whether an engine might find `rootfs`, the list of layers, in a config. Engines are written in Go, which ignores the
+/// case of field names and accepts more than strict JSON.
 fn may_list_layers(config: &[u8]) -> bool {
     match serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(config) {
         Ok(members) => members.keys().any(|name| name.to_uppercase() == "ROOTFS"),

@@ -1,4 +1,5 @@
-//! The view of the whole registry, which is the same at every member.
+//! Defines `Contents`, the view of the whole registry. A registry may consist of several nodes, its members, and the
+//! view is the same at each of them.
 
 use std::sync::Arc;
 
@@ -30,20 +31,25 @@ pub(crate) mod summaries;
 pub(crate) mod tag_order;
 mod tags;
 
-/// The repositories, tags, manifests, referrers and history of the registry. It asks other members as needed. A result is
-/// complete, an error, or [`Checked`](crate::contents::check::Checked).
+/// Reads the repositories, tags, manifests, referrers and history of the registry, and asks other members as needed.
+///
+/// A method returns a complete result or an error, unless it returns [`Checked`](crate::contents::check::Checked),
+/// which says whether entries may be missing.
 pub struct Contents {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) pull_counts: Arc<PullCounts>,
+    /// Reads only what this node stores.
     pub(crate) stored: Arc<Stored>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) scans: Arc<ScanResults>,
+    /// Finds and asks the members that have a replica of a repository.
     pub(crate) holders: Arc<Holders>,
     pub(crate) history: Arc<TagHistory>,
     pub(crate) listing: Listing,
     pub(crate) tag_orders: Arc<TagOrders>,
-    /// For each repository, the newest ledger command up to which this node has the manifests of all its S3 objects.
+    /// For each repository, the position in the log of the metadata database at which this node last had the manifests
+    /// of all the repository's S3 objects.
     pub(crate) gathered: Arc<Lru<RepositoryName, u64>>,
 }

@@ -1,4 +1,7 @@
 //! Sends requests about a repository to its holders: the members of a swarm that have a replica of it.
+//!
+//! A swarm is a group of nodes, its members, each of which stores only a part of the registry. A *cache* is a member
+//! that keeps no replicas. `fetcher.names` knows which members have which repository.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +15,15 @@ use serde_json::Value;
 
 use crate::jobs::{JobError, JobRequest, Jobs, Rank, Topology};
 
-/// The replica holders of a swarm, as a member without a replica sees them.
+/// Finds the holders of a repository, and sends requests to them.
 pub struct Holders {
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) jobs: Arc<Jobs>,
 }
 
 impl Holders {
-    /// The ids of the members to ask; none if this node can answer by itself.
+    /// The ids of the holders to ask about a repository. Empty if this node can answer by itself, for example because
+    /// it has a replica.
     pub async fn of(&self, repository: &RepositoryName) -> Vec<String> {
         match &self.fetcher.names.0 {
             Some(names) if !names.has_replica(repository) => self.others(repository).await,
@@ -27,7 +31,8 @@ impl Holders {
         }
     }
 
-    /// The ids of all other members that keep images of a repository.
+    /// The ids of all other holders of a repository, even if this node has a replica too. Empty for a mirrored
+    /// repository.
     pub async fn others(&self, repository: &RepositoryName) -> Vec<String> {
         match &self.fetcher.names.0 {
             Some(names) if !self.fetcher.sources.is_mirrored(repository) => {
@@ -37,7 +42,7 @@ impl Holders {
         }
     }
 
-    /// Whether the node is in a swarm with other members that may store what it does not.
+    /// Whether this node is in a swarm whose other members may store content that this node lacks.
     pub(crate) fn exist(&self) -> bool {
         let workers = self.jobs.workers();
         workers.topology == Topology::Swarm && workers.others.iter().any(|worker| worker.rank != Rank::Cache)
@@ -54,8 +59,8 @@ impl Holders {
             .collect()
     }
 
-    /// Sends a request to a member's handler for `kind`. `None` if the member has no such handler, as in an earlier
-    /// release.
+    /// Sends a request to a member's handler for `kind`, with `limit` as the timeout. Returns `None` if the member
+    /// refuses, for example because it runs an earlier release without that handler.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         member: &str,

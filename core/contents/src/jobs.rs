@@ -1,7 +1,8 @@
-//! Work that one member of a cluster or swarm does for all: which members offer a job, and which of them does it.
+//! Assigns jobs: work that one node does on behalf of all members of its cluster or swarm. Each member announces
+//! *offers*, which are the jobs that it can do. This module also passes requests between the members.
 //!
-//! Each member chooses by itself, from the members that it reaches. When the chosen member is lost, the next takes
-//! over; both sides of a partition may do a job.
+//! Each member decides independently who does a job, and chooses among the members that it can reach. When the chosen
+//! member is lost, the next one takes over. During a network partition, both sides may do the same job.
 
 mod queries;
 
@@ -15,10 +16,11 @@ use serde_json::Value;
 
 pub use self::queries::{Queries, QueryHandler, Unanswered};
 
-/// The jobs that a member can do, by name, each with the details of its entries in the member's settings.
+/// Maps the name of each job that a member can do to the details of its offers. A job has one offer for each of its
+/// entries in the member's settings.
 pub type Offers = BTreeMap<String, Vec<Value>>;
 
-/// Which members get a job first.
+/// The priority of a member for jobs. Earlier variants get a job first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     /// The leader of a cluster.
@@ -34,12 +36,13 @@ pub enum Rank {
 pub struct Worker {
     /// Its id in the cluster or swarm.
     pub id: String,
-    /// Its name for people.
+    /// Its display name.
     pub name: String,
     pub rank: Rank,
     /// Whether it can work now.
     pub is_reachable: bool,
-    /// Whether it has the same accounts, settings and keys as this node; for this node, whether it shares them.
+    /// Whether the member has the same accounts, settings and keys as this node. In the entry for this node itself,
+    /// whether this node shares them with other members.
     pub shares_state: bool,
     /// What it last offered; `None` if that is unknown.
     pub offers: Option<Arc<Offers>>,
@@ -56,15 +59,15 @@ impl Worker {
 /// What kind of registry a node is part of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topology {
-    /// It has no members.
+    /// The node runs by itself.
     Alone,
-    /// All members have the same ledger.
+    /// All members have the same ledger (metadata database).
     Cluster,
     /// Each member has its own ledger.
     Swarm,
 }
 
-/// This node and its members, at one moment.
+/// A snapshot of this node and the other members.
 #[derive(Clone, Debug)]
 pub struct Workers {
     /// Whether they form a cluster, a swarm or neither.
@@ -73,7 +76,8 @@ pub struct Workers {
     pub own: Worker,
     /// The other members.
     pub others: Vec<Worker>,
-    /// False while this node knows too little to choose: just after its start, or without a leader.
+    /// Whether this node knows enough to assign jobs. False just after the node has started, and while its cluster has
+    /// no leader.
     pub is_settled: bool,
 }
 
@@ -83,8 +87,9 @@ impl Workers {
         std::iter::once(&self.own).chain(&self.others)
     }
 
-    /// The reachable members that `qualify`, in the order in which they get the work named `key`. The order of two
-    /// members is the same on every node (rendezvous hashing).
+    /// The reachable members for which `qualify` is true, in the order in which they get the work named `key`.
+    ///
+    /// Any two members are in the same order on every node (rendezvous hashing).
     pub fn ranked(&self, key: &str, qualify: impl Fn(&Worker) -> bool) -> Vec<&Worker> {
         let mut found: Vec<_> = self.all().filter(|worker| worker.is_reachable && qualify(worker)).collect();
         found.sort_by_cached_key(|worker| {
@@ -99,7 +104,8 @@ impl Workers {
         worker.id == self.own.id
     }
 
-    /// Whether the leader runs an earlier release, which scans and delivers webhooks without regard to the others.
+    /// Whether the leader runs an earlier release, which announces no offers. Such a leader scans images and delivers
+    /// webhooks itself, regardless of the other members.
     #[must_use]
     pub fn has_earlier_leader(&self) -> bool {
         self.others.iter().any(|worker| worker.rank == Rank::Leader && worker.offers.is_none())
@@ -115,10 +121,10 @@ impl Workers {
 /// Why another member did not handle a request.
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
-    /// It runs an earlier release, or does not share the repository with this node.
+    /// The member runs an earlier release, or does not share the repository with this node.
     #[error("the member does not take such requests")]
     Refused,
-    /// It may handle the request later.
+    /// The request failed, but a later attempt may succeed.
     #[error(transparent)]
     Failed(Box<dyn std::error::Error + Send + Sync>),
 }
@@ -130,24 +136,24 @@ impl JobError {
     }
 }
 
-/// A request from one member of a swarm to a worker of another.
+/// A request from one member of a swarm to a handler on another member.
 #[derive(Clone, Debug)]
 pub struct JobRequest {
-    /// The name under which the worker was registered with [`Jobs::handle`].
+    /// The name under which the handler was registered with [`Jobs::handle`].
     pub kind: String,
     /// The repository that it concerns. Both members must share it.
     pub repository: RepositoryName,
-    /// Read only by the worker.
+    /// The payload, which only the handler interprets.
     pub body: Value,
 }
 
-/// A worker that takes requests of other members.
+/// Handles one kind of request from other members.
 #[async_trait]
 pub trait JobHandler: Send + Sync {
     /// Handles a request.
     async fn handle(&self, request: JobRequest) -> Result<Value, JobError>;
 
-    /// Like `handle`, for a worker whose answer depends on what the asking member may learn.
+    /// Like `handle`, for a handler whose answer depends on what the asking member is allowed to see.
     async fn handle_for(&self, _member: &str, request: JobRequest) -> Result<Value, JobError> {
         self.handle(request).await
     }
@@ -156,7 +162,7 @@ pub trait JobHandler: Send + Sync {
 /// The other members of a cluster or swarm.
 #[async_trait]
 pub trait JobPeers: Send + Sync {
-    /// `None` unless this node is a member. [`Jobs`] fills in the offers of this node.
+    /// The current members; `None` unless this node is one of them. [`Jobs`] fills in the offers of this node.
     fn workers(&self) -> Option<Workers>;
 
     /// Whether a member may learn of the content of a repository.
@@ -204,7 +210,8 @@ impl Drop for Offer {
 }
 
 impl Jobs {
-    /// Sets the swarm and the cluster, once. The node is a member of at most one.
+    /// Sets the connections to the swarm and to the cluster. Only the first call has an effect. The node is a member of
+    /// at most one of the two.
     pub fn connect(&self, peers: &[Arc<dyn JobPeers>]) {
         self.peers.get_or_init(|| peers.iter().map(Arc::downgrade).collect());
     }
@@ -228,10 +235,11 @@ impl Jobs {
         self.offers.lock().clone()
     }
 
-    /// This node and its members now.
+    /// This node and the other members, as they are now.
     #[must_use]
     pub fn workers(&self) -> Workers {
         let mut workers = self.peers().find_map(|peers| peers.workers()).unwrap_or_else(|| {
+            // A node that runs by itself needs no id, and is its own leader.
             let id = String::new();
             let rank = Rank::Leader;
             let own =
@@ -271,6 +279,7 @@ impl Jobs {
         self.peers.get().into_iter().flatten().filter_map(Weak::upgrade)
     }
 
+    /// The cluster or swarm of which this node is a member.
     fn joined(&self) -> Option<Arc<dyn JobPeers>> {
         self.peers().find(|peers| peers.workers().is_some())
     }

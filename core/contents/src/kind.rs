@@ -1,4 +1,4 @@
-//! The kinds of artifacts, by their media types.
+//! Derives the kind of an artifact from its media types. A kind is a readable name, such as "Helm chart".
 
 use dockless_local::{Error, signature_subject};
 use dockless_meta::View;
@@ -6,34 +6,35 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName, Tag, media_type};
 use serde_json::Value;
 
-/// The name of what engines run.
+/// The kind of container images.
 pub const IMAGE: &str = "image";
 
-/// The name of charts, which `helm` pulls.
+/// The kind of the charts that `helm` pulls.
 pub const HELM_CHART: &str = "Helm chart";
 
-/// The name of what `flux` pulls.
+/// The kind of the artifacts that `flux` pulls.
 pub const FLUX_ARTIFACT: &str = "Flux artifact";
 
-/// The name of what BuildKit exports with `--cache-to type=registry`.
+/// The kind of the caches that BuildKit exports with `--cache-to type=registry`.
 pub const BUILD_CACHE: &str = "build cache";
 
-/// The name of what `ollama` pulls.
+/// The kind of the models that `ollama` pulls.
 pub const OLLAMA_MODEL: &str = "Ollama model";
 
-/// The name of what `docker model` pulls.
+/// The kind of the models that `docker model` pulls.
 pub const DOCKER_MODEL: &str = "Docker model";
 
-/// The name of models in the format of the CNCF, which `modctl` pulls.
+/// The kind of the models that `modctl` pulls, which are in a format of the CNCF.
 pub const MODELPACK_MODEL: &str = "ModelPack model";
 
-/// The name of what `kit` pulls.
+/// The kind of the models that `kit` pulls.
 pub const KITOPS_MODEL: &str = "KitOps model";
 
-/// How many of the newest tags are searched for a tag that is not a build cache.
+/// How many of the newest tags `describing_tag` examines to find one that is not a build cache.
 pub(crate) const CANDIDATES_MAX: usize = 8;
 
-/// The names of artifacts, by a substring of the artifact's type or of its first layer's media type.
+/// Pairs of a substring and a kind. The substring is looked for in the artifact's type, or in the media type of its
+/// first layer. The first match wins.
 const KINDS: [(&str, &str); 25] = [
     ("cosign.artifact.sig", "signature (cosign)"),
     ("cosign.simplesigning", "signature (cosign)"),
@@ -62,7 +63,7 @@ const KINDS: [(&str, &str); 25] = [
     ("dockless.files", "signed files"),
 ];
 
-/// A group of kinds, by which lists are filtered.
+/// A group of kinds. Lists can be filtered by category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Category {
     Image,
@@ -73,7 +74,7 @@ pub enum Category {
 }
 
 impl Category {
-    /// The group of a kind.
+    /// The category of a kind.
     #[must_use]
     pub fn of(kind: &str) -> Self {
         match kind {
@@ -85,7 +86,7 @@ impl Category {
         }
     }
 
-    /// The group of the manifest with this tag; `None` if the repository does not hold it.
+    /// The category of the manifest with this tag; `None` if this node lacks the tag or the manifest.
     pub(crate) fn of_tag(view: &View, repository: &RepositoryName, tag: &Tag) -> Result<Option<Self>, Error> {
         let read = |digest: &Digest| view.manifest_record(repository, digest);
         let category_of =
@@ -111,14 +112,15 @@ pub fn of_type(artifact_type: &str) -> Option<&'static str> {
     KINDS.iter().find(|(part, _)| artifact_type.contains(part)).map(|(_, name)| *name)
 }
 
-/// The kind of a manifest, by its types.
+/// The kind of a manifest, derived from its artifact type and media types. An unknown type is returned as it is.
 #[must_use]
 pub fn of_manifest(manifest: &Value) -> String {
     let stated_type = manifest["artifactType"].as_str().or(manifest["config"]["mediaType"].as_str());
     let is_image = stated_type.is_some_and(|stated_type| {
         [media_type::OCI_CONFIG, media_type::DOCKER_CONFIG].contains(&stated_type)
     });
-    // BuildKit can write a cache as an index that lists layers, and then its config.
+    // For an index, look at the last entry instead of the first layer. BuildKit can write a cache as an index that
+    // lists the layers first and the config last.
     let entries = manifest["manifests"].as_array();
     let part = entries.and_then(|entries| entries.last()).unwrap_or(&manifest["layers"][0]);
     let kind_of_part = part["mediaType"].as_str().and_then(of_type);
@@ -127,8 +129,9 @@ pub fn of_manifest(manifest: &Value) -> String {
     stated_type.and_then(of_type).or(kind_of_part).or(fallback).unwrap_or("artifact").to_owned()
 }
 
-/// The tag that stands for a repository: `latest`, or else the first of `newest` that is neither a signature nor, if there
-/// are others, a build cache.
+/// The tag that represents a repository: `latest` if it exists, or else the first suitable tag in `newest`.
+///
+/// A signature tag is never chosen. A build cache is chosen only if all examined tags are build caches.
 pub fn describing_tag(
     view: &View,
     repository: &RepositoryName,

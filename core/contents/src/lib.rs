@@ -1,10 +1,12 @@
-//! Reads a registry: content, names, lists, history, pulls and scan results. It checks no permission and no policy.
+//! Reads a registry: its content, tags, lists, history, pulls and scan results. This crate checks neither permissions
+//! nor policies.
 //!
-//! [`Contents`] answers for the whole registry, and asks other members as needed. [`Stored`] says what this node has.
-//! [`Views`] wires them.
+//! [`Contents`] answers for the whole registry, and asks other members as needed. [`Stored`] reports only what this
+//! node has. [`Views`] creates both and connects them.
 //!
-//! A *member* is a node of the same swarm or cluster. A *source* is any other place that has images: a member, an
-//! upstream registry or a container engine. The *ledger* is the node's metadata database.
+//! Several nodes can form one registry, as a cluster or as a swarm. A *member* is a node of the same cluster or swarm.
+//! A *source* is any place outside this node that has images: a member, an upstream registry or a container engine. The
+//! *ledger* is the node's metadata database.
 
 mod authors;
 mod classifier;

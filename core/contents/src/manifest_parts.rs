@@ -1,4 +1,5 @@
-//! Parses the JSON fields that say what kind of content a manifest is, as an engine would read them.
+//! Parses the JSON fields that show what kind of content a manifest describes. The fields are read as a container
+//! engine would read them.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +9,15 @@ use dockless_oci::{Descriptor, Digest, media_type};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// Layers that mark an attachment without a subject: BuildKit's attestations, and cosign's earlier manifests.
+/// The layer types that mark a manifest as an attachment of an image, even without a `subject`. BuildKit's attestations
+/// and cosign's older manifests use them.
 pub(crate) const STATEMENTS: [&str; 3] = [
     "application/vnd.in-toto+json",
     "application/vnd.dsse.envelope.v1+json",
     "application/vnd.dev.cosign.simplesigning.v1+json",
 ];
 
-/// The config of a build cache of BuildKit.
+/// The media type of the config of a BuildKit build cache.
 const CACHE_CONFIG: &str = "application/vnd.buildkit.cacheconfig.v0";
 
 /// The JSON fields that say what kind of content a manifest is.
@@ -27,6 +29,7 @@ pub struct ManifestParts {
     pub(crate) subject: Option<IgnoredAny>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
+    /// Whether the manifest is invalid or ambiguous. All other fields are then empty.
     #[serde(skip)]
     pub(crate) is_unreadable: bool,
 }
@@ -48,7 +51,8 @@ impl ManifestParts {
         parts.unwrap_or(Self { is_unreadable: true, ..Self::default() })
     }
 
-    /// Whether a known field occurs in another case. Engines are written in Go, which also reads `Layers` as `layers`.
+    /// Whether a known field is spelled with different capitalisation. Engines are written in Go, which also reads
+    /// `Layers` as `layers`, so they would see content that this parser misses.
     fn is_ambiguous(&self) -> bool {
         let has_any = |fields: &BTreeMap<String, IgnoredAny>, known: &[&str]| {
             fields.keys().any(|name| known.contains(&name.to_uppercase().as_str()))
@@ -62,7 +66,7 @@ impl ManifestParts {
         self.layers.as_deref().unwrap_or_default()
     }
 
-    /// Whether a blob is its config.
+    /// Whether `blob` is the manifest's config.
     pub fn has_config(&self, blob: &Digest) -> bool {
         self.config.as_ref().is_some_and(|config| config.digest == *blob)
     }
@@ -73,7 +77,8 @@ impl ManifestParts {
         manifests.map(|entry| entry.digest.clone()).collect()
     }
 
-    /// Whether the manifest claims to be a build cache: by its config, or as an index of a config and layers.
+    /// Whether the manifest claims to be a build cache. Either its config has the type of a cache, or it is an index
+    /// that lists only such a config and layers.
     pub fn claims_to_be_build_cache(&self) -> bool {
         let listed = self.manifests.as_deref().unwrap_or_default();
         match &self.config {
@@ -86,7 +91,8 @@ impl ManifestParts {
         }
     }
 
-    /// Why the manifest does not count as encrypted. A build cache lists its layers in an index.
+    /// The reason why the manifest does not count as encrypted; `None` if all its layers are encrypted. This includes
+    /// the layers that a build cache lists in an index.
     pub fn plain_layer(&self) -> Option<String> {
         if self.is_unreadable {
             return Some("its layers cannot be read, and must be encrypted".to_owned());
@@ -100,14 +106,16 @@ impl ManifestParts {
     }
 }
 
-/// The manifests that an index lists, as the ledger reads them.
+/// The manifests that an index lists. Unlike `ManifestParts::entries`, this uses the same parser as the node's metadata
+/// database.
 pub(crate) fn entries_of(index: &Manifest) -> Vec<Digest> {
     let parsed = ParsedManifest::parse(&index.bytes, Some(&index.media_type));
     let references = parsed.into_iter().flat_map(|parsed| parsed.facts.references);
     references.filter(|part| part.kind == ReferenceKind::Manifest).map(|part| part.digest).collect()
 }
 
-/// Whether a manifest says that it belongs to another one. Only for statistics: it may be an image all the same.
+/// Whether a manifest claims to belong to another manifest. Use this only for statistics, because a runnable image can
+/// make the same claim.
 pub(crate) fn is_attached(manifest: &Manifest) -> bool {
     let parts = ManifestParts::of(manifest);
     parts.subject.is_some()
@@ -123,7 +131,7 @@ fn is_manifest(entry: &Descriptor) -> bool {
     media_type::is_manifest(&entry.media_type) || media_type::is_index(&entry.media_type)
 }
 
-/// How the key of an encrypted layer is wrapped, such as `jwe`; empty for a plain layer.
+/// The schemes, such as `jwe`, with which the key of an encrypted layer is wrapped. Empty for an unencrypted layer.
 pub fn key_schemes(layer: &Descriptor) -> Vec<&str> {
     if !layer.media_type.ends_with("+encrypted") {
         return Vec::new();

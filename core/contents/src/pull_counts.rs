@@ -1,7 +1,8 @@
-//! How often this node has served each image and repository. The counts are for people: no deletion depends on them,
-//! and a crash loses the counts of the last minute.
+//! Counts how often this node has served each image and repository. The counts are only informational: no deletion
+//! depends on them, and a crash loses the counts of the last minute.
 //!
-//! Each line of the file is `PULLS MILLISECONDS REPOSITORY`, followed by ` DIGEST` for a manifest.
+//! The counts are saved in a text file. Each line is `PULLS MILLISECONDS REPOSITORY`, followed by ` DIGEST` for a
+//! manifest. `MILLISECONDS` is the time of the last pull.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -24,10 +25,11 @@ const FILE: &str = "pulls.txt";
 
 const SAVED_EVERY: Duration = Duration::from_secs(60);
 
-/// The most manifests and repositories with a count, about 30 MB. Beyond it, the least recently pulled half is dropped.
+/// The maximum number of counts, which take about 30 MB. When the limit is exceeded, the least recently pulled half of
+/// the entries is dropped.
 const ENTRIES_MAX: usize = 200_000;
 
-/// The size limit of the file: more than all entries take with the longest names.
+/// The size limit of the file. It is large enough for the maximum number of entries with the longest names.
 const FILE_BYTES_MAX: usize = 128 << 20;
 
 /// The pulls of a manifest or repository from this node.
@@ -48,8 +50,9 @@ impl PullCount {
 #[derive(Clone, Copy, Default)]
 struct PullTally {
     pulls: PullCount,
-    /// Whether a pull of the manifest counts for its repository; unknown until the first pull since the start.
-    is_content: Option<bool>,
+    /// Whether the manifest is an image, so that its pulls also count for the repository. `None` until the manifest is
+    /// first pulled after the node has started.
+    is_image: Option<bool>,
 }
 
 /// A key without a digest counts the pulls of the whole repository.
@@ -63,10 +66,10 @@ struct Table {
 
 /// The counts of a node.
 pub struct PullCounts {
-    /// `None` for a registry in memory.
+    /// The path of the file; `None` for a registry that is kept only in memory.
     path: Option<PathBuf>,
     table: Mutex<Table>,
-    /// Whether the file was read. Held while it is read or written.
+    /// Whether the file has been read. This lock is held while the file is read or written.
     is_loaded: Mutex<bool>,
 }
 
@@ -76,14 +79,14 @@ impl PullCounts {
         Self { path, table: Mutex::default(), is_loaded: Mutex::default() }
     }
 
-    /// Counts a pull. Only an image also counts for its repository: an index and signatures are fetched along with the
-    /// image.
+    /// Counts a pull of a manifest. The count of the repository rises only for an image, because clients fetch an index
+    /// and signatures as part of the same pull.
     pub(crate) fn count(&self, repository: &RepositoryName, manifest: &Manifest, now_ms: u64) {
         let mut table = self.table.lock();
         let entry = table.entries.entry((repository.clone(), Some(manifest.digest.clone()))).or_default();
         entry.pulls.add(1, Some(now_ms));
-        let is_content = || !media_type::is_index(&manifest.media_type) && !is_attached(manifest);
-        if *entry.is_content.get_or_insert_with(is_content) {
+        let is_image = || !media_type::is_index(&manifest.media_type) && !is_attached(manifest);
+        if *entry.is_image.get_or_insert_with(is_image) {
             table.entries.entry((repository.clone(), None)).or_default().pulls.add(1, Some(now_ms));
         }
         table.is_changed = true;

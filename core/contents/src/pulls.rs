@@ -1,6 +1,9 @@
 //! The latest pulls: who pulled what, how long it took, and where the bytes came from.
 //!
-//! Recording a pull takes about a microsecond, so all of them are recorded, including those from memory.
+//! Recording a pull takes about a microsecond, so all pulls are recorded, even those that are served from memory.
+//!
+//! The *origin* of a pull is this node's memory, its store on disk, or a *source*: another node, an upstream registry
+//! or a container engine.
 
 use std::collections::{HashSet, VecDeque};
 use std::net::IpAddr;
@@ -17,10 +20,10 @@ use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Clock, Lru, MetricRegistry, Runtime};
 use parking_lot::Mutex;
 
-/// How many pulls are kept: those of the last few dozen images, in about 200 KiB.
+/// How many pulls are kept. That covers the last few dozen images, and takes about 200 KiB.
 pub const PULLS_MAX: usize = 1_000;
 
-/// How many tags are kept with the manifest that a HEAD request returned.
+/// The capacity of `Pulls::lookups`.
 const LOOKUPS_MAX: usize = PULLS_MAX;
 
 /// A manifest or blob that a client pulled.
@@ -34,7 +37,8 @@ pub struct Pull {
     pub digest: Digest,
     /// Its size in bytes. The client may have asked only for a part, or disconnected early.
     pub bytes: u64,
-    /// Where the bytes came from: `memory`, `store` (for a manifest, the ledger) or the label of a source.
+    /// Where the bytes came from: `memory`, `store` or the label of a source. For a manifest, `store` means the
+    /// metadata database.
     pub from: Arc<str>,
     /// The user.
     pub principal: Principal,
@@ -44,7 +48,8 @@ pub struct Pull {
     pub client: ClientInfo,
     /// Bytes that were sent so far.
     pub sent: u64,
-    /// Bytes that this node did not have to download for it, thanks to a delta.
+    /// The bytes that this node did not have to download, because it fetched only a delta against content that it
+    /// already had.
     pub saved: u64,
     /// When the response ended, complete or not, in milliseconds since 1970; `None` while it is being sent.
     pub ended_ms: Option<u64>,
@@ -57,7 +62,7 @@ pub(crate) struct NewPull<'a> {
     /// When the request arrived, on the monotonic clock.
     pub(crate) began: Duration,
     pub(crate) origin: Origin,
-    /// The node that sent the bytes, if the source has several.
+    /// The node that sent the bytes, if the source consists of several nodes.
     pub(crate) sender: Option<Arc<str>>,
     pub(crate) content: PulledContent,
     pub(crate) digest: &'a Digest,
@@ -74,7 +79,8 @@ pub struct ClientInfo {
 
 /// Counts the bytes of a response while it is sent. Dropping it notes the end of the response.
 pub struct Delivery {
-    /// Why the trust policy would refuse the content, if it only warns.
+    /// Set if the content violates a trust policy that only warns. The text says why the policy would refuse the
+    /// content.
     pub warning: Option<Arc<str>>,
     progress: Arc<ResponseProgress>,
     clock: Arc<dyn Clock>,
@@ -84,7 +90,7 @@ pub struct Delivery {
 #[derive(Default)]
 struct ResponseProgress {
     sent: AtomicU64,
-    /// 0 while it is being sent.
+    /// When the response ended, in milliseconds since 1970; 0 while it is being sent.
     ended_ms: AtomicU64,
 }
 
@@ -97,6 +103,7 @@ impl Delivery {
 
 impl Drop for Delivery {
     fn drop(&mut self) {
+        // Store at least 1, because 0 means that the response has not ended.
         self.progress.ended_ms.store(self.clock.unix_ms().max(1), Ordering::Relaxed);
     }
 }
@@ -112,11 +119,14 @@ pub enum PulledContent {
 /// The latest pulls, and counters by origin.
 pub struct Pulls {
     latest: Mutex<VecDeque<(Pull, Arc<ResponseProgress>)>>,
-    /// The tag by which a manifest was last looked up. Many clients do that before they pull by digest.
+    /// For each manifest, the tag that a HEAD request last resolved to it. Many clients resolve a tag in this way, and
+    /// then pull by digest.
     pub lookups: Lru<(RepositoryName, Digest), Tag>,
     memory: Arc<OriginCounters>,
     store: Arc<OriginCounters>,
+    /// The counters of each source, indexed by the number in `Origin::Source`.
     sources: ArcSwap<Vec<Arc<OriginCounters>>>,
+    /// The metric families for the number of pulls and for their bytes, in that order.
     counters: [ByOrigin; 2],
 }
 
@@ -233,12 +243,14 @@ impl Pulls {
         let mut latest = self.latest.lock();
         let oldest = if latest.len() == PULLS_MAX { latest.pop_front() } else { None };
         latest.push_back((pull, progress));
+        // Release the lock before freeing the oldest pull.
         drop(latest);
         drop(oldest);
     }
 }
 
-/// How long after its download a layer may be pulled for the saving to be shown with that pull, in milliseconds.
+/// The bytes that a delta has saved are shown with a pull only if the pull follows the download within this many
+/// milliseconds.
 const SAVING_SHOWN_MS: u64 = 10 * 60 * 1_000;
 
 /// Sets `saved`, the bytes that a delta has saved, on the first pull of each layer. `pulls` are ordered newest first.

@@ -1,5 +1,8 @@
 //! Finds the manifests and blobs of a pull, and records what was sent. The `Gate` of `core/registry` checks permissions
 //! and the trust policy around these steps.
+//!
+//! A *source* is a place outside this node that has images: another member node, an upstream registry or a container
+//! engine. The *ledger* is the node's metadata database.
 
 mod names;
 pub(crate) mod parts;
@@ -22,18 +25,18 @@ use crate::pull_counts::PullCounts;
 use crate::pulls::{ClientInfo, Delivery, NewPull, PulledContent, Pulls};
 use crate::resolver::Resolver;
 
-/// A manifest that holds signatures, and its tag if cosign keeps it under one.
+/// The digest of a manifest that contains signatures, and its tag if cosign stores the manifest under a tag.
 pub type Holder = (Digest, Option<Tag>);
 
-/// Finds manifests and blobs on this node or at its sources, and records their use. Content reaches clients only through
-/// a `Gate`.
+/// Finds manifests and blobs on this node or at its sources, and records their use. Content reaches clients only
+/// through a `Gate`.
 pub struct Reader {
     pub(crate) resolver: Resolver,
     pub(crate) read_ahead: Arc<ReadAhead>,
     pub(crate) gc: Arc<GarbageCollector>,
     pub(crate) pulls: Arc<Pulls>,
     pub(crate) pull_counts: Arc<PullCounts>,
-    /// Images that this node pulled from an engine or another member. They are not indexed in the background.
+    /// Images that this node pulled from an engine or another member. Background indexing skips these images.
     pub(crate) pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
 }
 
@@ -71,13 +74,15 @@ impl Reader {
         }
         self.note_use(repository, reference, &manifest.digest).await;
         self.read_ahead.begin_pull(repository, client.address, &manifest.digest);
-        // The node's own reads have no client.
+        // Count only the pulls of clients. The node's own reads have no client information, or are made as the node's
+        // owner.
         if *client != ClientInfo::default() && context.principal != Principal::Owner {
             self.pull_counts.count(repository, manifest, self.local.runtime.clock.unix_ms());
         }
     }
 
-    /// Records a manifest for the metrics and `Registry::pulls`. Its request arrived at `began`.
+    /// Records the pull of a manifest in the metrics and in `Registry::pulls`. `began` is the time at which the request
+    /// arrived.
     pub fn record_manifest(
         &self,
         context: &RequestContext,
@@ -115,7 +120,8 @@ impl Reader {
         Ok((blob, self.pulls.record(&self.local.runtime, pull)))
     }
 
-    /// A blob from the store or a source, with the name of the node that sends it if the source has several.
+    /// Finds a blob on this node or at a source. If the source consists of several nodes, also returns the name of the
+    /// node that sends the blob.
     pub async fn find_blob(
         &self,
         context: &RequestContext,
@@ -147,7 +153,8 @@ impl Reader {
         }
         let found = self.fetcher.manifest_elsewhere(context, &name).await;
         match self.fetcher.unless_unreachable(repository, Some(&name), found).await {
-            // An engine of this machine may have answered before the members.
+            // Keep a copy if the manifest came from a member. Also keep it if it is known to have been pushed, because
+            // a local engine may have answered before the members.
             Ok((manifest, source))
                 if self.fetcher.sources.is_member(source)
                     || self.is_known_as_pushed(repository, digest)? =>
@@ -160,7 +167,7 @@ impl Reader {
         }
     }
 
-    /// Whether the ledger knows of a push of a manifest to any member, or of a tag that points to it.
+    /// Whether the ledger knows that a manifest was pushed to any member, or has a tag that points to the manifest.
     pub fn is_known_as_pushed(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
         let view = self.local.view()?;
         let change = view.change(repository, &Reference::Digest(digest.clone()))?;
@@ -197,7 +204,8 @@ impl Reader {
 
     /// The GPG signatures of a manifest.
     ///
-    /// [`Error::Unavailable`] if no signature is here, and a signature that another node lists cannot be copied.
+    /// Fails with [`Error::Unavailable`] if this node has no signature, and cannot copy a signature that another node
+    /// lists.
     pub async fn read_gpg_signatures(
         &self,
         context: &RequestContext,

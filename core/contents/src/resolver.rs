@@ -1,4 +1,7 @@
 //! Resolves tags and checks whether content exists: the steps of a pull that return no content.
+//!
+//! A *source* is a place outside this node that has images: an upstream registry, a container engine or another member.
+//! Members are the nodes that form one registry, as a cluster or as a swarm.
 
 use std::sync::Arc;
 
@@ -12,14 +15,16 @@ pub struct Resolver {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) mirror: Arc<Mirror>,
-    /// Blobs that only a source had when a client was told that they exist. The client does not upload them.
+    /// Blobs that were reported to a client as existing while only a source had them. A pushing client does not upload
+    /// such a blob.
     pub(crate) promised: Arc<Lru<(RepositoryName, Digest), ()>>,
 }
 
 impl Resolver {
     /// Updates a tag from other nodes, or from the upstream registry that the repository mirrors.
     ///
-    /// [`Error::ManifestUnknown`] or [`Error::Denied`] if that registry says so.
+    /// Fails with [`Error::ManifestUnknown`] or [`Error::Denied`] if the upstream registry lacks the tag or denies
+    /// access.
     pub fn refresh<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -33,6 +38,7 @@ impl Resolver {
             if self.fetcher.sources.is_mirrored(repository) {
                 return self.mirror.refresh_tag(repository, tag).await;
             }
+            // The tag is unconfirmed if this node may lack changes that its cluster has acknowledged.
             if self.local.follows_cluster().is_err() {
                 return Ok(Freshness::Unconfirmed);
             }
@@ -48,14 +54,17 @@ impl Resolver {
         })
     }
 
-    /// The size of a blob. Blobs whose files were found missing or damaged count as unknown, so that clients push them
-    /// again; so does a blob whose possible sources do not answer.
+    /// The size of a blob.
+    ///
+    /// A blob whose file was found missing or damaged counts as unknown, so that clients push it again. A blob also
+    /// counts as unknown if the sources that may have it do not answer.
     pub fn blob_size<'a>(
         &'a self,
         context: &'a RequestContext,
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
+            // Return the local result, except in two cases in which the sources must be asked.
             match self.local.confirmed_size(&context.repository, digest).await {
                 Err(Error::BlobUnknown) if !self.fetcher.sources.is_empty() => {}
                 Ok(_) if self.may_be_only_on_receiver(&context.repository, digest).await? => {}
@@ -75,8 +84,10 @@ impl Resolver {
         })
     }
 
-    /// Whether a linked blob may exist only on the member of a cluster that received it. Only the push of a manifest
-    /// waits for further copies.
+    /// Whether an uploaded blob may exist only on the other member of the cluster that received the upload.
+    ///
+    /// An upload does not wait for the blob to be copied to further members. Only the push of a manifest that
+    /// references the blob does.
     async fn may_be_only_on_receiver(
         &self,
         repository: &RepositoryName,
@@ -87,10 +98,10 @@ impl Resolver {
         Ok(is_unreferenced && !self.local.has_file(digest).await?)
     }
 
-    /// Confirms that a tag or digest that was not found does not exist; without a name, that the lists of the
-    /// repository are complete.
+    /// After a failed lookup, confirms that the tag or digest `name` really does not exist. If `name` is `None`,
+    /// confirms that the lists of the repository are complete.
     ///
-    /// [`Error::Unavailable`] if members of the swarm that may have it are unreachable.
+    /// Fails with [`Error::Unavailable`] if unreachable members of the swarm may have what is missing.
     pub fn confirm_absent<'a>(
         &'a self,
         repository: &'a RepositoryName,

@@ -9,7 +9,7 @@ use crate::jwt::{self, Audience, Jwt};
 /// How far the clocks of provider and node may differ.
 const CLOCK_SKEW_S: u64 = 60;
 
-/// The claims that are checked (OpenID Connect Core, section 2), and all others.
+/// The claims of an ID token. Those that are checked (OpenID Connect Core, section 2) have fields of their own.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Claims {
     iss: String,
@@ -38,7 +38,7 @@ impl Claims {
         if jwt.as_ref().is_some_and(Jwt::has_critical_header) {
             return Err(ProviderError::InvalidResponse("an ID token with the unsupported header `crit`"));
         }
-        // Some providers pad the claims.
+        // Remove the Base64 padding that some providers add.
         let claims = jwt.and_then(|jwt| jwt::decode(jwt.claims.trim_end_matches('=')));
         let claims: Self = claims.ok_or(ProviderError::InvalidResponse("an ID token that cannot be read"))?;
         claims.check(expected)?;
@@ -77,7 +77,8 @@ impl Claims {
         value.filter(|text| !text.is_empty())
     }
 
-    /// The values of a claim that may be a list, or nested; `None` if it is missing.
+    /// The values of the claim at `path`; `None` if the claim is missing. The claim may be a list, and may be nested in
+    /// another claim.
     pub(crate) fn list(&self, path: &str) -> Option<Vec<String>> {
         jwt::values(&self.others, path)
     }
@@ -87,19 +88,21 @@ impl Claims {
         self.others.get("email_verified").map(|value| *value == true || *value == "true")
     }
 
-    /// Adds the claims that the ID token lacks.
+    /// Adds the claims of `user` that the ID token lacks.
     pub(crate) fn complete(&mut self, mut user: UserInfo) -> Result<(), ProviderError> {
         if user.sub != self.sub {
             return Err(ProviderError::InvalidResponse(
                 "the claims of another user than the one who logged in",
             ));
         }
-        // A verification only counts for the address that came with it.
+        // Drop an `email_verified` that did not come with the address that is kept, because it vouches only for its own
+        // address.
         if self.text("email").is_none() {
             self.others.remove("email_verified");
         } else if user.others.get("email") != self.others.get("email") {
             user.others.remove("email_verified");
         }
+        // The claims of the ID token take precedence, unless they are empty.
         self.others.retain(|_, value| !value.is_null() && *value != "");
         user.others.append(&mut self.others);
         self.others = user.others;
@@ -107,7 +110,7 @@ impl Claims {
     }
 }
 
-/// What a provider says about a user apart from the ID token (section 5.3.2).
+/// The response of the provider's userinfo endpoint (OpenID Connect Core, section 5.3.2).
 #[derive(Debug, Deserialize)]
 pub(crate) struct UserInfo {
     sub: String,

@@ -1,4 +1,4 @@
-//! Errors of OpenID Connect providers, for logins of people and of workloads.
+//! Errors of OpenID Connect providers. They occur at logins of people, and of workloads such as CI jobs.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use dockless_http::{SetupError, root_cause};
 use dockless_runtime::TaskLost;
 
-/// Why a provider cannot be used, or a login at it failed. The messages are shown to the user.
+/// Why a provider cannot be used, or why a login failed. The messages are shown to the user.
 #[derive(Debug, thiserror::Error)]
 pub enum ProviderError {
     /// An address is not a URL.
@@ -32,16 +32,16 @@ pub enum ProviderError {
     /// The request failed.
     #[error("the provider does not answer: {}", root_cause(.0))]
     Unreachable(#[source] reqwest::Error),
-    /// The provider sent an error code, or else a status that is not a success.
+    /// The provider refused the request. The text is its error code, or the HTTP status if it sent no code.
     #[error("the provider refuses: {0}")]
     Refused(String),
     /// The response is not the expected JSON.
     #[error("the response of the provider is invalid: {0}")]
     InvalidJson(#[source] serde_json::Error),
-    /// The response violates the protocol; the text continues "the provider sent".
+    /// The response violates the protocol. The text completes the sentence "the provider sent ...".
     #[error("the provider sent {0}")]
     InvalidResponse(&'static str),
-    /// The callback does not belong to a login of this browser.
+    /// The provider redirected the browser back for a login that this browser did not begin, or that has expired.
     #[error("the login began in another browser, or too long ago: begin again")]
     UnknownLogin,
     /// The file with the keys of an issuer cannot be read.

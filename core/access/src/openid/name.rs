@@ -4,11 +4,14 @@ use crate::NameProof;
 
 use crate::openid::claims::Claims;
 
-/// The name in `claim`, or else in the address or the full name. `domains` are those that the operator admits, if any.
+/// Returns the user's name, in lower case and without a domain, and how far the provider vouches for it.
+///
+/// The name is taken from the claim called `claim`, or else from the email address, or else from the full name.
+/// `domains` are the email domains that the operator admits; an empty list admits all.
 pub(crate) fn name_of(claims: &Claims, claim: &str, domains: &[String]) -> (String, NameProof) {
-    let chosen = claims.text(claim);
+    let configured_name = claims.text(claim);
     let email = claims.text("email");
-    let text = chosen.or(email).or(claims.text("name")).unwrap_or_default();
+    let text = configured_name.or(email).or(claims.text("name")).unwrap_or_default();
     let is_admitted = |address: &str| {
         address
             .rsplit_once('@')
@@ -16,16 +19,20 @@ pub(crate) fn name_of(claims: &Claims, claim: &str, domains: &[String]) -> (Stri
     };
     let is_email = email.is_some_and(|email| email.eq_ignore_ascii_case(text));
     let verified = if is_email { claims.email_verified() } else { None };
-    // Entra ID has user names in the form of addresses, and no `email_verified`.
-    let is_user_name = chosen.is_some() && claim != "email";
+    // Trust a user name without `email_verified`, because Microsoft Entra ID has user names in the form of email
+    // addresses and does not send that claim.
+    let is_user_name = configured_name.is_some() && claim != "email";
     let has_admitted_email = claims.email_verified() == Some(true) && email.is_some_and(is_admitted);
+    // The first case that applies decides. A trusted address in an admitted domain is verified. Other users are refused
+    // if the operator lists domains and they have no verified address in them. A plain user name is verified. A
+    // verified address in an unlisted domain counts only if it comes from the configured claim.
     let proof = if is_admitted(text) && verified.unwrap_or(is_user_name) {
         NameProof::Verified
     } else if !domains.is_empty() && !has_admitted_email {
         NameProof::ForeignDomain
     } else if is_user_name && !text.contains('@') {
         NameProof::Verified
-    } else if chosen.is_some() && verified == Some(true) {
+    } else if configured_name.is_some() && verified == Some(true) {
         NameProof::AnyDomain
     } else {
         NameProof::Unverified

@@ -22,11 +22,12 @@ use crate::openid::name::name_of;
 /// How long a user waits for the provider.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// The largest answer of a provider: tokens with many groups have some 10 KiB.
+/// The maximum size of a provider's response. Tokens with many groups have about 10 KiB.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// The length of each random value: 128 bits. The verifier of PKCE has 43 characters at least (RFC 7636, section 4.1).
+/// The length of the random `state` and `nonce` of a login: 128 bits.
 const RANDOM_BYTES: usize = 16;
+/// The length of the random PKCE verifier, which must have at least 43 characters as text (RFC 7636, section 4.1).
 const VERIFIER_BYTES: usize = 32;
 
 /// The address of the provider, the node's client credentials, and the claims to read.
@@ -44,7 +45,7 @@ pub struct Settings {
     pub groups_claim: String,
     /// The scopes that are requested besides `openid profile email`.
     pub scopes: Vec<String>,
-    /// The domains of addresses that are admitted at a first login; all if empty.
+    /// The email domains that are admitted at a first login. An empty list admits all domains.
     pub domains: Vec<String>,
     /// The provider's display name.
     pub label: String,
@@ -80,7 +81,7 @@ struct Tokens {
 }
 
 impl OpenIdProvider {
-    /// Creates the client of a provider. It is not asked before the first login.
+    /// Creates the client of a provider. The provider is not contacted before the first login.
     ///
     /// # Errors
     /// [`ProviderError`] if the address is not a URL, or if it is not encrypted and not on this machine.
@@ -113,8 +114,11 @@ impl OpenIdProvider {
             .await
     }
 
-    /// Exchanges a code for tokens. The discovery document lists the supported ways of sending the client secret, but
-    /// not which is registered for this client. So after a refusal, the other way is tried.
+    /// Exchanges an authorization code for tokens.
+    ///
+    /// The client secret is sent in the body or by basic authentication. The discovery document lists the ways that the
+    /// provider supports, but does not say which way is registered for this client. So after a refusal, the other way
+    /// is tried.
     async fn exchange(&self, endpoints: &Endpoints, form: &[(&str, &str)]) -> Result<Tokens, ProviderError> {
         let request = |more: &[(&str, &str)]| {
             let pairs =
@@ -140,10 +144,11 @@ impl OpenIdProvider {
         let is_default_refused = self.method_refused.load(Ordering::Relaxed);
         let in_body = if is_default_refused { !default_is_in_body } else { default_is_in_body };
         match send(in_body).await {
-            // Do not retry after `invalid_grant`: a wrong code says nothing about how the client authenticates.
+            // Retry the other way, except after `invalid_grant`. That error means a wrong code, not a wrong way of
+            // sending the secret.
             Err(ProviderError::Refused(first_refusal)) if first_refusal != "invalid_grant" => {
-                // Switch before the retry: even if the first attempt has used up the code, the next login then
-                // succeeds.
+                // Remember the other way before the retry. Then the next login succeeds, even if the first attempt has
+                // used up this login's code.
                 self.method_refused.store(!is_default_refused, Ordering::Relaxed);
                 send(!in_body).await.map_err(|_| ProviderError::Refused(first_refusal))
             }
@@ -151,7 +156,8 @@ impl OpenIdProvider {
         }
     }
 
-    /// Asks the userinfo endpoint. Many providers tell names only there (OpenID Connect Core, sections 5.3 and 5.4).
+    /// Asks the userinfo endpoint, because many providers reveal names only there (OpenID Connect Core, sections 5.3
+    /// and 5.4). `None` if there is no such endpoint or no access token.
     async fn user_info(
         &self,
         endpoints: &Endpoints,
@@ -215,7 +221,7 @@ pub(crate) async fn answer<T: DeserializeOwned>(
     serde_json::from_slice(&body).map_err(ProviderError::InvalidJson)
 }
 
-/// The random values of one login, as the browser keeps them.
+/// The random values of one login. The browser keeps them as `STATE.NONCE.VERIFIER`.
 struct Proof<'a> {
     state: &'a str,
     nonce: &'a str,
@@ -292,7 +298,8 @@ impl IdentityProvider for OpenIdProvider {
         if !has_verified_name || claims.list(groups_claim).is_none() {
             match self.user_info(endpoints, &tokens).await {
                 Ok(Some(user)) => claims.complete(user)?,
-                // Fail without a name, because a new account would keep a substitute name permanently.
+                // Fail if the ID token has no name either, because a new account would keep a substitute name
+                // permanently.
                 Err(why) if !has_name => return Err(why),
                 Err(why) => tracing::warn!(
                     %why,

@@ -1,4 +1,7 @@
 //! `Directory`: a snapshot of all accounts, with the permissions derived from them. Unrelated to an LDAP directory.
+//!
+//! A robot is a machine account that belongs to a user or an organisation, and that consists of one token. A grant
+//! gives a permission in the repositories that match a pattern.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,7 +19,8 @@ pub(crate) const TOKEN: &str = dockless_meta::RowKind::Token.prefix();
 pub(crate) const PUBLIC: &str = dockless_meta::RowKind::Public.prefix();
 pub(crate) const WITHHELD: &str = dockless_meta::RowKind::Withheld.prefix();
 
-/// Maximum length of a chain of tokens, each created with the previous one. Each request checks the whole chain.
+/// The maximum length of a chain of tokens in which each token was used to create the next. Each request checks the
+/// whole chain.
 pub(crate) const LINEAGE_MAX: usize = 8;
 
 /// All accounts at one moment.
@@ -26,11 +30,12 @@ pub(crate) struct Directory {
     pub(crate) users: BTreeMap<String, User>,
     pub(crate) organisations: BTreeMap<String, Organisation>,
     pub(crate) tokens: BTreeMap<String, Arc<ReadToken>>,
-    /// What users may do in their own repositories and in those of their organisations.
+    /// By user name, what each user may do in their own repositories and in those of their organisations.
     rights: HashMap<String, Arc<Policy>>,
-    /// `rights` plus the grants of the teams that a user is in through groups. Only for users with such teams.
+    /// Like `rights`, plus the grants of the teams that a user belongs to through groups at the identity provider. Only
+    /// users with such teams have an entry.
     group_rights: HashMap<String, Arc<Policy>>,
-    /// The ids of robots' tokens by their user names.
+    /// Maps the user name of each robot to the id of its token.
     robots: HashMap<String, String>,
     pub(crate) public: Arc<PublicRepositories>,
 }
@@ -63,10 +68,12 @@ impl Directory {
                 let grants = (record.robot || !record.grants.is_empty()).then(|| policy(&record.grants));
                 directory.tokens.insert(id.to_owned(), Arc::new(ReadToken { record, grants }));
             } else if let Some(pattern) = key.strip_prefix(PUBLIC) {
+                // The value has no fields. Decoding it only checks its format.
                 decode::<Public>(key, value)?;
-                let read = Pattern::parse(pattern).map_err(|error| RowError::Pattern(key.clone(), error))?;
+                let parsed =
+                    Pattern::parse(pattern).map_err(|error| RowError::Pattern(key.clone(), error))?;
                 if pattern.contains('*') {
-                    public.patterns.push(read);
+                    public.patterns.push(parsed);
                 } else {
                     public.names.insert(pattern.to_owned());
                 }
@@ -96,7 +103,7 @@ impl Directory {
         self.rights.get(name).cloned()
     }
 
-    /// As [`Directory::rights`], with those of the user's groups.
+    /// Like [`Directory::rights`], but includes the permissions that the user has through groups.
     pub(crate) fn rights_with_groups(&self, name: &str) -> Option<Arc<Policy>> {
         self.group_rights.get(name).cloned().or_else(|| self.rights(name))
     }
@@ -117,8 +124,10 @@ impl Directory {
         if token.expires_ms.is_some_and(|end_ms| end_ms <= now_ms) {
             return false;
         }
+        // An owner without a user record, such as an organisation, cannot be disabled.
         let Some(owner) = self.users.get(&token.owner) else { return true };
-        // A user's robot has grants only in the user's namespace, so it is invalid if the user does not own that.
+        // A user's robot has grants only in the user's namespace, so the robot is invalid if the user does not own that
+        // namespace.
         let lacks_namespace = token.robot && !gets_namespace(&token.owner);
         !owner.disabled && !lacks_namespace
     }
@@ -141,15 +150,16 @@ impl Directory {
         self.robots.get(user).map(String::as_str)
     }
 
-    /// Whether `user` may manage what belongs to `name`: `name` is the user's own, or an organisation that the user
-    /// owns.
+    /// Whether `user` may manage the namespace `name`. It must be the user's own namespace, or that of an organisation
+    /// that the user owns.
     pub(crate) fn owns(&self, user: &str, name: &str) -> bool {
         let role = self.organisations.get(name).and_then(|organisation| organisation.members.get(user));
         role == Some(&Role::Owner) || (user == name && self.users.contains_key(user) && gets_namespace(user))
     }
 }
 
-/// Whether a user owns the repositories below their name. Earlier releases let users have reserved names.
+/// Whether a user owns the repositories below their name. This is false for some reserved names, which earlier releases
+/// allowed as user names.
 fn gets_namespace(user: &str) -> bool {
     Namespace::named(user).is_none_or(|namespace| !namespace.must_be_named(RuleKind::UserAccess))
 }
@@ -176,7 +186,7 @@ pub(crate) fn namespace(name: &str) -> Pattern {
 
 type Rights = HashMap<String, Arc<Policy>>;
 
-/// The rights of users without and with their groups.
+/// Computes the two maps of `Directory`: `rights` and `group_rights`.
 fn rights(
     users: &BTreeMap<String, User>,
     organisations: &BTreeMap<String, Organisation>,

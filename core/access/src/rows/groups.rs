@@ -1,22 +1,24 @@
-//! Rules for a user's groups at the identity provider. The node learns the groups only at a login, so they expire.
+//! Rules for a user's groups at the identity provider. The node learns a user's groups only at a login, so it trusts
+//! them only for a limited time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::record::{Organisation, Team, User};
 
-/// What the groups of the identity provider mean on this node. Teams name their own groups.
+/// Which groups of the identity provider may log in, and which are administrators. The groups that are linked to teams
+/// are stored with each organisation instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRules {
-    /// Only members of these groups log in at the provider; everybody if it is empty.
+    /// The groups whose members may log in through the provider. If the list is empty, everybody may log in.
     pub allowed: Vec<String>,
     /// The groups whose members are administrators.
     pub administrators: Vec<String>,
-    /// How long the groups of a login count; `None` means until the next login.
+    /// How long the groups that were learned at a login stay valid; `None` means until the next login.
     pub valid_for: Option<Duration>,
 }
 
-/// How the names of groups are compared. An LDAP directory ignores their case, and an OpenID provider may not.
+/// How group names are compared. An LDAP directory ignores case, whereas an OpenID provider might distinguish it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Case {
     Exact,
@@ -28,6 +30,7 @@ impl Case {
         if user.ldap_subject().is_some() { Self::Ignored } else { Self::Exact }
     }
 
+    /// Whether `groups` contains the group `name`.
     pub(crate) fn finds(self, groups: &BTreeSet<String>, name: &str) -> bool {
         groups.contains(name)
             || (self == Self::Ignored && groups.iter().any(|group| group.eq_ignore_ascii_case(name)))
@@ -53,7 +56,7 @@ impl GroupRules {
 }
 
 impl Organisation {
-    /// The teams to which one of these groups belongs.
+    /// The teams that are linked to at least one of these groups.
     pub(crate) fn teams_of<'a>(
         &'a self,
         groups: &'a BTreeSet<String>,
@@ -62,7 +65,7 @@ impl Organisation {
         let linked = self
             .groups
             .iter()
-            .filter(move |(_, of_team)| of_team.iter().any(|group| case.finds(groups, group)));
+            .filter(move |(_, team_groups)| team_groups.iter().any(|group| case.finds(groups, group)));
         linked.filter_map(|(team, _)| self.teams.get(team))
     }
 }

@@ -1,4 +1,5 @@
-//! The rows of accounts. Each value is JSON with the version of its format, so that later releases can read it.
+//! The key-value rows in which accounts are stored. Each value is JSON that includes the version of its format, so that
+//! later releases can read it.
 //!
 //! | key | value |
 //! | --- | --- |
@@ -6,7 +7,10 @@
 //! | `organisation/NAME` | [`Organisation`] |
 //! | `token/ID` | [`Token`] |
 //! | `public/PATTERN` | [`Public`]: repositories that everybody may pull |
-//! | `withheld/NAME` | [`Withheld`] |
+//! | `withheld/NAME` | [`Withheld`]: repositories that only administrators may access |
+//!
+//! A robot is a machine account that belongs to a user or an organisation, and that consists of one token. Clusters and
+//! swarms are the two ways in which several nodes form one registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +22,7 @@ use super::store::RowError;
 use crate::pattern::Pattern;
 use crate::policy::Action;
 
-/// The version of all formats. Only optional fields may be added to it.
+/// The format version of all rows. Within one version, only optional fields may be added.
 const VERSION: u32 = 1;
 
 /// What somebody may do in repositories. Each level includes the ones before it.
@@ -67,7 +71,7 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// A warning if the pattern is a bare name such as `acme`, which covers nothing below `acme/`.
+    /// A warning if the pattern is a bare name such as `acme`, because that pattern covers nothing below `acme/`.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let name = self.repositories.as_str();
@@ -98,10 +102,12 @@ pub struct User {
     /// A random value that changes whenever an administrator links or unlinks an identity, so that sessions end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_id: Option<String>,
-    /// Whether an administrator linked the identity to the user of this name in the password file.
+    /// Whether an administrator has declared that the identity and the user of this name in the password file are the
+    /// same person.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub file_user: bool,
-    /// The user's groups at the OpenID provider as of the last login there, or in the LDAP directory as of the last check.
+    /// The user's groups. Those of an OpenID provider date from the last login, and those of the LDAP directory from
+    /// the last check.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<String>,
     /// When `groups` was stored, in milliseconds since 1970. `None` while the LDAP directory has not confirmed the
@@ -116,7 +122,8 @@ impl User {
         self.password.is_none() && self.identity.is_none() && self.link_id.is_none()
     }
 
-    /// Whether a different person has this name in the password file. The account and its tokens are then unusable.
+    /// Whether the account's name belongs to a different person in the password file. The account and its tokens are
+    /// then unusable.
     pub(crate) fn is_shadowed(&self, name_is_in_file: bool) -> bool {
         name_is_in_file && !self.file_user && (self.identity.is_some() || self.link_id.is_some())
     }
@@ -172,7 +179,7 @@ pub struct Team {
     pub grants: Vec<Grant>,
 }
 
-/// A token that is used as a password: of a user, or of a robot.
+/// A token that a user or a robot uses as a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// The user or organisation that owns the token.
@@ -182,8 +189,10 @@ pub struct Token {
     /// Whether the token is the password of a robot, which has only the rights of the token.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub robot: bool,
-    /// The SHA-256 of the whole secret, in hexadecimal. The secret is random, so a slow hash would protect nothing
-    /// more. A token with a public key stores the key here instead.
+    /// The SHA-256 of the whole secret, in hexadecimal. A slow hash would add no protection, because the secret is
+    /// random.
+    ///
+    /// A token with a public key stores the key here instead.
     pub hash: String,
     /// The permissions of the token. If empty, a personal token may do everything that its user may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -196,10 +205,11 @@ pub struct Token {
     /// The id of the token that was used to create this token. This token is valid only as long as its parent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
-    /// The workloads that log in as this robot. Nobody has its secret then.
+    /// The workloads, such as CI jobs, that log in as this robot. If this is set, nobody knows the robot's secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
-    /// The secret for object storage, if it cannot be derived, because the members of a swarm or cluster have different keys.
+    /// The token's secret key for the S3 API. Usually the node derives it from its own signing key. It is stored only
+    /// if the nodes of a swarm or cluster have different signing keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signing_secret: Option<String>,
 }
@@ -221,11 +231,12 @@ impl Token {
     }
 }
 
-/// Repositories that everybody may list and pull. The key says which.
+/// Marks repositories that everybody may list and pull. The pattern is in the key of the row, so the value is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Public {}
 
-/// The repositories of accounts that have lost a name in a swarm. Only administrators reach them.
+/// Repositories that only administrators may access. When accounts in a swarm have the same name, one keeps the name,
+/// and the repositories of the others are withheld.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Withheld {
     /// Their names, or `NAME/**`.
@@ -259,13 +270,14 @@ pub(crate) fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, R
     Ok(record)
 }
 
-/// The namespaces that the grants of a robot name.
+/// The namespaces in the grants of a robot's token. Yields nothing for a personal token.
 pub(crate) fn reached_by(token: &Token) -> impl Iterator<Item = &str> {
     let grants = if token.robot { &token.grants[..] } else { &[] };
     grants.iter().map(|grant| namespace_of(grant.repositories.as_str()))
 }
 
-/// The first component of a pattern; empty if it has only one, or if that has a star.
+/// The first path component of a pattern. Empty if the pattern has only one component, or if the first component
+/// contains a star.
 pub(crate) fn namespace_of(pattern: &str) -> &str {
     pattern.split_once('/').map(|(first, _)| first).filter(|first| !first.contains('*')).unwrap_or_default()
 }

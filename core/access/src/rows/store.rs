@@ -1,4 +1,4 @@
-//! The trait [`AccountStore`]: where accounts are kept.
+//! The trait [`AccountStore`], which stores accounts as key-value rows.
 
 use std::collections::BTreeMap;
 
@@ -64,16 +64,18 @@ pub struct Rows {
     pub rows: BTreeMap<String, String>,
 }
 
-/// Keeps rows of text, durably.
+/// A durable store for rows whose keys and values are text.
 #[async_trait]
 pub trait AccountStore: Send + Sync {
-    /// A number that changes with every change of [`AccountStore::rows`]. Asked for each request.
+    /// A number that changes whenever [`AccountStore::rows`] changes. This method is called for each request.
     fn revision(&self) -> Result<u64, RowError>;
 
-    /// The rows of users, organisations, tokens and public or withheld repositories. Blocks.
+    /// All rows: users, organisations, tokens, public repositories, and repositories that only administrators may
+    /// access. Blocks.
     fn rows(&self) -> Result<Rows, RowError>;
 
-    /// Waits for the changes that a cluster has acknowledged. Returns `false` if the store is not in a cluster.
+    /// Waits until this node has all changes that its cluster has acknowledged. Returns `false` if the store is not in
+    /// a cluster.
     async fn catch_up(&self) -> Result<bool, RowError> {
         Ok(false)
     }

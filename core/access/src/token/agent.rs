@@ -1,5 +1,8 @@
-//! Tokens that agents verify without asking their cluster. They have the claims of the node's own tokens, and are
-//! signed with Ed25519 (`EdDSA`, RFC 8037), so that an agent can check them but not issue them.
+//! Tokens for agents. An agent is a node that serves pulls on behalf of a cluster, and it verifies these tokens without
+//! asking the cluster.
+//!
+//! The tokens have the same claims as ordinary tokens. They are signed with Ed25519 (`EdDSA`, RFC 8037), so that an
+//! agent can check them but cannot issue them.
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use dockless_oci::{RepositoryName, hex};
@@ -27,7 +30,7 @@ impl TokenKey {
         pair.public_key().as_ref().try_into().ok().map(Self)
     }
 
-    /// The claims of a token that was signed for this key. Does not check its validity period.
+    /// Verifies the signature of a token with this key, and returns its claims. Does not check the validity period.
     pub(crate) fn verify(&self, token: &str) -> Option<Claims> {
         let jwt = Jwt::split(token)?;
         if token.len() > TOKEN_BYTES_MAX || jwt.header != HEADER {

@@ -1,4 +1,5 @@
-//! The public keys of an issuer (RFC 7517), fetched when they are needed.
+//! Fetches and caches the public keys (RFC 7517) of an issuer: a platform that gives OpenID Connect tokens to workloads
+//! such as CI jobs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,14 @@ use super::{Header, IssuerKeys, IssuerSettings};
 use crate::openid::{ProviderError, answer, check_encrypted, client};
 use crate::secret_file::read_secret_file;
 
-/// How long keys are used without asking again, and so how late a withdrawn key is noticed.
+/// How long keys are used before they are fetched again. A withdrawn key can go unnoticed for this long.
 const FRESH_FOR: Duration = Duration::from_secs(5 * 60);
 
 /// How long keys stay in use while the issuer does not answer.
 const USABLE_FOR: Duration = Duration::from_secs(24 * 3600);
 
-/// The shortest time between two requests. Anybody can send a token that names an unknown key.
+/// The minimum time between two requests to the issuer. Without it, anybody could trigger requests by sending tokens
+/// that name an unknown key.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 const NO_KEYS: ProblemKind = ProblemKind::warning(
@@ -38,6 +40,7 @@ struct KeySet {
     keys: Vec<Key>,
 }
 
+/// A JSON Web Key. An RSA key has `n` and `e`; an elliptic-curve key has `x` and `y`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Key {
@@ -57,12 +60,13 @@ impl Key {
     pub(super) fn verifies(&self, header: &Header, signed: &str, signature: &[u8]) -> bool {
         let bytes = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).unwrap_or_default();
         let rsa = |parameters| {
-            // Some issuers write a leading zero.
+            // Strip the leading zero that some issuers add to the modulus.
             let n = bytes(&self.n).into_iter().skip_while(|byte| *byte == 0).collect();
             let key = RsaPublicKeyComponents::<Vec<u8>> { n, e: bytes(&self.e) };
             key.verify(parameters, signed.as_bytes(), signature).is_ok()
         };
         let curve = |algorithm| {
+            // The first byte, 4, marks an uncompressed point.
             let point = [vec![4], bytes(&self.x), bytes(&self.y)].concat();
             UnparsedPublicKey::new(algorithm, point).verify(signed.as_bytes(), signature).is_ok()
         };
@@ -91,7 +95,7 @@ pub(super) struct KeyCache {
     reporter: Reporter,
     /// The cached keys, with the time at which they were fetched.
     known: Mutex<Option<(Arc<[Key]>, Duration)>>,
-    /// When the last request ended. Held during a request, so that concurrent logins share it.
+    /// When the last request ended. The lock is held during a request, so that concurrent logins share one request.
     last_request: tokio::sync::Mutex<Option<Duration>>,
 }
 
@@ -113,7 +117,8 @@ impl KeyCache {
         })
     }
 
-    /// The keys, fetched again if they are old or lack the key `id`; `None` if there are no usable ones.
+    /// Returns the keys. Fetches them again first if they are old, or if none of them has the id `id`. `None` if there
+    /// are no usable keys.
     pub(super) async fn current(&self, settings: &IssuerSettings, id: Option<&str>) -> Option<Arc<[Key]>> {
         let has_id = |keys: &Arc<[Key]>| id.is_none() || keys.iter().any(|key| key.kid.as_deref() == id);
         if let Some(keys) = self.younger_than(FRESH_FOR).filter(has_id) {
@@ -141,7 +146,7 @@ impl KeyCache {
 
     async fn fetch(&self, settings: &IssuerSettings) -> Result<KeySet, ProviderError> {
         #[derive(Deserialize)]
-        struct Description {
+        struct DiscoveryDocument {
             jwks_uri: String,
         }
         let bearer = match &settings.bearer {
@@ -163,7 +168,7 @@ impl KeyCache {
             IssuerKeys::Url(url) => url.clone(),
             IssuerKeys::Discovered => {
                 let url = format!("{}/.well-known/openid-configuration", settings.url.trim_end_matches('/'));
-                answer::<Description>(get(&url)).await?.jwks_uri
+                answer::<DiscoveryDocument>(get(&url)).await?.jwks_uri
             }
         };
         check_encrypted(&url)?;

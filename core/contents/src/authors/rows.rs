@@ -1,7 +1,8 @@
-//! The ledger rows that record who pushed or deleted an image.
+//! The rows that record who pushed or deleted an image. They are stored in the ledger, the node's metadata database,
+//! which changes by numbered commands. The ledger stores them in the same way as accounts.
 //!
-//! A key is `author/REPOSITORY TAG DIGEST`, in which `-` stands for a missing part and ` deleted` may follow. The value
-//! lists the times and users of the latest changes with that key.
+//! A key is `author/REPOSITORY TAG DIGEST`, followed by ` deleted` for a deletion. A missing tag or digest is written
+//! as `-`. The value lists the times and users of the latest changes with that key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +17,19 @@ use serde_json::json;
 
 const PREFIX: &str = RowKind::Author.prefix();
 
-/// The maximum number of changes in a row, and the maximum length of a user name.
+/// The maximum number of changes that one row lists.
 const ENTRIES_MAX: usize = 4;
+/// The maximum length of a user name. Longer names are not recorded.
 const USER_BYTES_MAX: usize = 256;
 
-/// The rows that one command writes. Together with their previous values, they stay below the command's limit.
+/// The maximum number of rows that one command writes. It keeps the new and the previous values below the size limit of
+/// a command.
 const ROWS_AT_ONCE: usize = ACCOUNT_CHANGES_MAX / 4;
 
-/// How long the row of an image that is gone is kept: 30 days.
+/// How long a row is kept after its last change if the image no longer exists: 30 days.
 const KEPT_MS: u64 = 30 * 24 * 3600 * 1000;
 
-/// Times in milliseconds since 1970 with their users, the latest first.
+/// Pairs of a time, in milliseconds since 1970, and a user. The latest pair comes first.
 pub(super) type Entries = Vec<(u64, String)>;
 
 /// The key of a row, without the prefix.
@@ -44,7 +47,7 @@ impl Key {
         RepositoryName::parse(self.0.split(' ').next()?).ok()
     }
 
-    /// Whether the key belongs to an S3 bucket. Objects are written too often to get a row each.
+    /// Whether the key belongs to an S3 bucket, or is invalid. S3 objects are written too often to get a row each.
     pub(super) fn is_of_bucket(&self) -> bool {
         self.repository().is_none_or(|name| is_bucket(&name))
     }
@@ -55,6 +58,7 @@ impl Key {
 
     /// Whether the key describes a push whose image, or tag, this node still has.
     fn is_current(&self, view: &View) -> Result<bool, LedgerError> {
+        // The key of a deletion has a fourth word, so it does not match.
         let [_, tag, digest] = self.0.split(' ').collect::<Vec<_>>()[..] else { return Ok(false) };
         let Some((repository, digest)) = self.repository().zip(Digest::parse(digest).ok()) else {
             return Ok(false);
@@ -67,7 +71,7 @@ impl Key {
     }
 }
 
-/// The time of a change, which is the same at every member.
+/// The time of a change. Every node of a cluster or swarm computes the same value.
 pub(super) fn time_of(command: &CommandChanges, origin: Origin) -> u64 {
     match origin {
         Origin::Ledger => command.time_ms.unwrap_or_default(),
@@ -92,7 +96,7 @@ pub(super) fn merge(all: &mut BTreeMap<Key, Entries>, more: BTreeMap<Key, Entrie
     }
 }
 
-/// The entries for the changes that these commands have made. Blocks.
+/// The entries that have no row yet. `unsaved` maps the numbers of the commands to their users. Blocks.
 pub(super) fn of_unsaved(view: &View, unsaved: &Users) -> Result<BTreeMap<Key, Entries>, Error> {
     let mut all = BTreeMap::<Key, Entries>::new();
     for (index, user) in unsaved {
@@ -101,7 +105,8 @@ pub(super) fn of_unsaved(view: &View, unsaved: &Users) -> Result<BTreeMap<Key, E
             commands => commands?,
         };
         for command in commands.iter().filter(|command| command.index == *index) {
-            // Skip the changes of other members that the request merged: its user did not make them.
+            // Skip the changes that the command only merged from other nodes, because the command's user did not make
+            // them.
             for (change, origin) in
                 command.changes.iter().filter(|(_, origin)| !matches!(origin, Origin::Merged(_)))
             {
@@ -158,7 +163,7 @@ pub(super) async fn write(local: &LocalStorage, new: BTreeMap<Key, Entries>) -> 
     Ok(())
 }
 
-/// Deletes the old rows of deletions, and of images that are gone.
+/// Deletes the old rows that describe a deletion, or an image that no longer exists.
 pub(super) async fn sweep(local: &LocalStorage) -> Result<(), Error> {
     let before_ms = local.runtime.clock.unix_ms().saturating_sub(KEPT_MS);
     let mut after = None::<String>;

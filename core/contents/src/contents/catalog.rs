@@ -1,4 +1,5 @@
-//! The catalog: the repositories of all members and sources that a caller may see.
+//! The catalog: the list of the repositories that a caller may see. It covers this node and its *sources*: the other
+//! member nodes of the registry, upstream registries and container engines.
 
 use dockless_access::Caller;
 use dockless_local::{Error, ListOf, Page};
@@ -10,9 +11,11 @@ use super::check::Checked;
 use crate::stored::catalog::SearchTerms;
 
 impl Contents {
-    /// One page of the repositories that have a manifest, that the caller may see, and whose names have all `terms`: in
-    /// byte order, after `last` (which need not exist). It has at most `n` items, and at most
-    /// `PAGE_ITEMS_MAX`. A page can be shorter or even empty although the list continues.
+    /// One page of the repositories whose names contain all `terms`. Only repositories that have a manifest and that
+    /// the caller may see are listed.
+    ///
+    /// The page is in byte order, and begins after the name `last`, which need not exist. It has at most `n` items, and
+    /// never more than `PAGE_ITEMS_MAX`. A page can be shorter or even empty although the list continues.
     pub fn search<'a>(
         &'a self,
         caller: &'a Caller,
@@ -20,10 +23,11 @@ impl Contents {
         n: Option<usize>,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Checked<Page<RepositoryName>>, Error>> {
+        // `|_| true` selects every kind of source.
         self.checked(ListOf::Repositories, self.stored.search_with(|_| true, caller, terms, n, last))
     }
 
-    /// All repositories, for the owner of the node.
+    /// All repositories, read with the permissions of an administrator.
     pub fn repositories(&self) -> BoxFuture<'_, Result<Checked<Vec<RepositoryName>>, Error>> {
         let read = async move {
             let owner = Caller::administrator();
@@ -40,7 +44,8 @@ impl Contents {
         self.checked(ListOf::Repositories, Box::pin(read))
     }
 
-    /// Whether a namespace has a repository: on a member that answers, in an engine, or in a mirror.
+    /// Whether any repository begins with `name/`, or with `UPSTREAM/name/` for a mirrored registry. Reachable members
+    /// and container engines are searched too.
     pub async fn has_namespace(&self, name: &str) -> Result<bool, Error> {
         let owner = Caller::administrator();
         let terms = SearchTerms::default();
@@ -48,6 +53,7 @@ impl Contents {
             self.fetcher.sources.upstream_names().into_iter().map(|upstream| format!("{upstream}/{name}/"));
         let prefixes: Vec<_> = mirrored.chain([format!("{name}/")]).collect();
         for prefix in prefixes {
+            // Names are sorted, so it is enough to check the first name after the prefix.
             let next = self.stored.search_with(|_| true, &owner, &terms, Some(1), Some(&prefix)).await?;
             if next.items.iter().any(|found| found.as_str().starts_with(&prefix)) {
                 return Ok(true);

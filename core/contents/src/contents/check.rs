@@ -1,4 +1,6 @@
 //! Decides whether a list is complete, or may lack the entries of members that did not answer.
+//!
+//! Members are the nodes that together form a registry, as a cluster (with a leader) or as a swarm (without one).
 
 use dockless_local::{Error, Freshness, ListOf};
 use dockless_runtime::BoxFuture;
@@ -8,7 +10,7 @@ use super::Contents;
 /// Whether a result is complete, or why it may not be.
 pub type Completeness = Result<Freshness, Error>;
 
-/// A result to which other members may have had to contribute.
+/// A result that may depend on the answers of other members, together with its completeness.
 #[derive(Debug)]
 #[must_use]
 pub struct Checked<T> {
@@ -17,8 +19,10 @@ pub struct Checked<T> {
 }
 
 impl<T> Checked<T> {
-    /// The result, with [`Freshness::Unconfirmed`] if it is the replica of a node that reaches no other member, or no
-    /// leader.
+    /// Returns the result if it is complete.
+    ///
+    /// The freshness is [`Freshness::Unconfirmed`] if the result comes from this node's own replica while the node
+    /// reaches no other member, or no leader.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if entries may be missing.
@@ -31,7 +35,8 @@ impl<T> Checked<T> {
         Self { completeness: earlier.and(self.completeness), ..self }
     }
 
-    /// The result and whether it is complete, for a caller that shows the gap to its user.
+    /// Returns the result even if entries may be missing, together with its completeness. The caller should tell its
+    /// user about missing entries.
     pub fn with_gap(self) -> (T, Completeness) {
         (self.found, self.completeness)
     }
@@ -43,7 +48,8 @@ impl Contents {
         self.check_in_cluster(list, read).await.0
     }
 
-    /// See [`Names::is_one_of_two`](dockless_local::Names::is_one_of_two).
+    /// Whether this node is one of a pair of servers, each of which has everything that the other has confirmed. See
+    /// [`Names::is_one_of_two`](dockless_local::Names::is_one_of_two).
     pub fn is_one_of_two(&self) -> bool {
         self.fetcher.names.0.as_ref().is_some_and(|names| names.is_one_of_two())
     }
@@ -67,17 +73,17 @@ impl Contents {
         })
     }
 
-    /// Also returns whether this is a member of a cluster that may lack acknowledged changes.
+    /// Like `check`, but also returns whether this node may lack changes that its cluster has acknowledged.
     async fn check_in_cluster<T>(&self, list: ListOf, read: impl Future<Output = T>) -> (Checked<T>, bool) {
-        // An upstream registry decides what exists in its repositories.
+        // Skip the checks below for a mirrored repository, because the upstream registry decides what exists in it.
         let is_mirrored = match &list {
             ListOf::Tags(repository) | ListOf::Referrers(repository, _) => {
                 self.fetcher.sources.is_mirrored(repository)
             }
             ListOf::Repositories => false,
         };
-        // Catch up first: a cluster acknowledges changes without waiting for a member that is slow or has just
-        // returned.
+        // Catch up before reading, because a cluster acknowledges changes without waiting for a member that is slow or
+        // has just come back.
         let is_behind = match self.local.membership() {
             Some(cluster) if !is_mirrored => {
                 cluster.catch_up().await.is_err() || self.local.follows_cluster().is_err()
@@ -86,6 +92,7 @@ impl Contents {
         };
         let begun = self.local.runtime.clock.monotonic();
         let found = read.await;
+        // `names` exchanges tags with the other members of a swarm, so it knows which members have answered.
         let completeness = match &self.fetcher.names.0 {
             _ if is_behind => Ok(Freshness::Unconfirmed),
             Some(names) if !is_mirrored => names.confirm_list(&list, begun).map_err(Error::from),

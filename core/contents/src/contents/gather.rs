@@ -1,4 +1,8 @@
 //! Copies all manifests of a repository to this member of a swarm, for work that needs the whole repository.
+//!
+//! A swarm is a group of nodes, its members, each of which stores only a part of the registry. Each member has its own
+//! ledger (metadata database), of which a `View` is a snapshot. `fetcher.names` exchanges tags and digests with the
+//! other members.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +17,7 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use super::Contents;
 
-/// The manifests that are fetched, and the blobs that are looked for, at the same time.
+/// The maximum number of concurrent manifest fetches or blob lookups.
 const AT_ONCE: usize = 16;
 
 /// The maximum number of rounds. Each further round fetches the manifests of tags that have arrived meanwhile.
@@ -29,8 +33,8 @@ pub struct Elsewhere {
 }
 
 impl Contents {
-    /// Copies the manifests that only other members have, also those without a tag, but no layers. This does not count
-    /// as a pull.
+    /// Copies the manifests that only other members have, including untagged manifests. Layers are not copied. This
+    /// does not count as a pull.
     pub fn gather_manifests<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -40,6 +44,7 @@ impl Contents {
             if self.local.view()?.member()?.is_none() || self.fetcher.sources.is_mirrored(repository) {
                 return Ok(());
             }
+            // Merge the tags of the other members into the ledger, and fail if some may be missing.
             self.repository(repository).await?.complete()?;
             let mut wanted = BTreeSet::from_iter(names.manifests_elsewhere(repository).await?);
             wanted.extend(
@@ -60,12 +65,13 @@ impl Contents {
         })
     }
 
-    /// A view with the tags and manifests of all repositories of the swarm, and the blobs that this node lacks.
+    /// Copies the tags and manifests of all repositories in the swarm. Returns a view that contains them, and the
+    /// content that this node still lacks.
     pub fn gather_swarm<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<(View, Elsewhere), Error>> {
         Box::pin(async move {
             let (listed, _) = self.repositories().await?.complete()?;
             let mut repositories = BTreeSet::from_iter(listed);
-            // Add the repositories of this member's own ledger, whose tags may be outdated.
+            // Also process the repositories in this member's own ledger, because their tags may be outdated.
             let view = self.local.view()?;
             for name in scan(|after, limit| view.repositories(after.map(RepositoryName::as_str), limit)) {
                 repositories.insert(name?);
@@ -105,8 +111,10 @@ impl Contents {
         })
     }
 
-    /// Adds the blobs of a repository that only other members have to `elsewhere`. A blob counts only if a member has
-    /// it in this repository: a mention in a manifest grants nothing.
+    /// Finds the blobs of a repository that only other members have, and adds them to `elsewhere`.
+    ///
+    /// A blob counts only if a member has it in this repository, because a mere reference in a manifest gives no access
+    /// to a blob.
     async fn find_blobs(
         &self,
         view: &View,
@@ -138,15 +146,18 @@ impl Contents {
         while let Some((digest, size)) = found.next().await {
             match size {
                 Ok(Some(size)) => elsewhere.blobs.push(Blob { repository: repository.clone(), digest, size }),
+                // No member has the blob in this repository.
                 Ok(None) => {}
                 Err(error) => elsewhere.left_out.push((format!("{repository}@{digest}"), error.to_string())),
             }
+            // Show that the job is still working, without counting an item.
             job.advance(0);
         }
         Ok(())
     }
 }
 
+/// The tags whose manifest this node lacks.
 fn tags_without_image(view: &View, repository: &RepositoryName) -> Result<Vec<(Tag, Digest)>, Error> {
     let page = |after: Option<&(Tag, Digest)>, limit| {
         view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)

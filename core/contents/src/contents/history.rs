@@ -1,4 +1,8 @@
 //! The history of a tag: the images that it has pointed to, and that still exist.
+//!
+//! Each node records the history in its ledger (metadata database). A swarm is a group of nodes, its members, with a
+//! ledger each. The *holders* of a repository are the members that have a replica of it. A *source* is any other place
+//! with images, such as an upstream registry or a container engine.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -24,8 +28,9 @@ const KIND: &str = "history";
 /// The maximum number of earlier images of a tag that are listed.
 const IMAGES_MAX: usize = 1_000;
 
-/// The members that are asked at once, and how long each may take. A user waits for them.
+/// The maximum number of members that are asked at once.
 const MEMBERS_AT_ONCE: usize = 64;
+/// How long each member may take to answer. The timeout is short, because a user is waiting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// An image that a tag names, or has named.
@@ -51,8 +56,8 @@ impl TaggedImage {
     }
 }
 
-/// Reads the history in this node's ledger, also for other members. In a swarm, only the members that store an image
-/// have its history entry.
+/// Reads the history in this node's ledger, and answers the history requests of other members. In a swarm, only the
+/// members that store an image have its history entry.
 pub(crate) struct TagHistory {
     local: Arc<LocalStorage>,
     fetcher: Weak<Fetcher>,
@@ -91,9 +96,10 @@ impl JobHandler for TagHistory {
 }
 
 impl Contents {
-    /// The image of a tag that was pushed to this registry; `None` also if only a source has the tag.
+    /// The current image of a tag that was pushed to this registry. `None` if the tag does not exist, or if only a
+    /// source has it.
     ///
-    /// [`Error::Unavailable`] if a member that does not answer may have it.
+    /// Fails with [`Error::Unavailable`] if a member that does not answer may have the tag.
     pub fn stored_tag<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -107,7 +113,8 @@ impl Contents {
                 let since_ms = view.tagged_since(repository, tag, &digest)?;
                 return Ok(Some(TaggedImage::new(digest, since_ms, None)));
             }
-            // A known deletion is proof enough.
+            // Confirm that no unreachable member may have the tag. Skip that if the ledger is up to date and records
+            // the deletion of the tag.
             if freshness != Freshness::Current || view.change(repository, &name)?.is_none() {
                 drop(view);
                 self.fetcher.confirm_absent(repository, Some(&name)).await?;
@@ -137,8 +144,8 @@ impl Contents {
         })
     }
 
-    /// Whether a push of a tag or manifest to any member is known. A copy that a pull has left does not count, nor does
-    /// a push that only an unreachable member knows of.
+    /// Whether a tag or manifest is known to have been pushed to any member. A copy that was cached by a pull does not
+    /// count. Neither does a push that only an unreachable member knows of.
     pub fn was_pushed<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -151,10 +158,12 @@ impl Contents {
                     Reference::Tag(tag) => return Ok(view.tag(repository, tag)?.is_some()),
                     Reference::Digest(digest) => digest,
                 };
-                // Only members of a swarm keep copies in repositories that take pushes.
+                // Outside a swarm, every stored manifest was pushed. Only members of a swarm cache pulled copies in
+                // repositories that accept pushes.
                 if view.member()?.is_none() {
                     return Ok(view.manifest_head(repository, digest)?.is_some());
                 }
+                // A manifest also counts as pushed if a tag keeps it from being garbage collected.
                 Ok(self.reader.is_known_as_pushed(repository, digest)?
                     || matches!(view.keeper(repository, digest)?, Some(Keeper::Tag { .. })))
             };
@@ -168,7 +177,7 @@ impl Contents {
 
     /// The current image of a tag, if any, and then its earlier images, the latest first.
     ///
-    /// [`Error::Unavailable`] if neither this node nor a member that answers has a replica.
+    /// Fails with [`Error::Unavailable`] if this node has no replica of the repository and none of the holders answers.
     pub fn tag_history<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -184,7 +193,7 @@ impl Contents {
                     .holders
                     .ask::<Vec<TaggedImage>>(&member, (KIND, json!(tag)), repository, ANSWER_WITHIN)
                     .await;
-                // An earlier release keeps no history.
+                // A member that runs an earlier release keeps no history, so treat its missing answer as an empty list.
                 (member, answer.ok().map(Option::unwrap_or_default))
             };
             let mut answers = stream::iter(members).map(ask).buffer_unordered(MEMBERS_AT_ONCE);

@@ -1,4 +1,9 @@
-//! The list of repositories for people: ordered by last push, pulls, size or name, and searched by name, tag and digest.
+//! The list of repositories that is shown to people. It can be ordered by last push, pulls, size or name, and searched
+//! by name, tag and digest.
+//!
+//! The list comes from an in-memory index of the ledger, which is the node's metadata database. It also includes the
+//! repositories of *sources*: other member nodes, upstream registries and container engines. A repository's `Place` in
+//! the list consists of its rank (push time, pulls or size; 0 if there is none) and its name.
 
 mod index;
 mod members;
@@ -23,16 +28,19 @@ use crate::contents::check::Checked;
 use crate::kind::{CANDIDATES_MAX, Category};
 use crate::stored::catalog::{SearchTerms, prefixes};
 
-/// The most repositories in the index, some 300 MB. A larger registry is listed by name, from the ledger.
+/// The maximum number of repositories in the index, which then takes about 300 MB. A larger registry is listed from the
+/// ledger, and only by name.
 const INDEXED_MAX: u64 = 1_000_000;
 
-/// The most repositories that one page examines. Only a search or filter with few matches reaches this limit.
+/// The maximum number of repositories that are examined for one page. Only a search or filter with few matches reaches
+/// this limit.
 const EXAMINED_MAX: usize = 100_000;
 
-/// How many names each source is asked for, except in a search. This node has many of those repositories too.
+/// How many repository names each source is asked for, except in a search. That is more than a page needs, because many
+/// of those repositories are in the index already.
 const NAMES_ASKED: usize = 1_000;
 
-/// The order of a list. Equal repositories are ordered by name.
+/// The order of a list. Ties are ordered by name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ListOrder {
     /// The repository with the newest tag first.
@@ -49,12 +57,12 @@ pub enum ListOrder {
 /// What is listed.
 #[derive(Clone, Debug, Default)]
 pub struct ListQuery {
-    /// Words that the name or one tag must have, or the beginning of a digest.
+    /// The search text: either words that must occur in the name or in one tag, or the beginning of a digest.
     pub text: String,
     pub order: ListOrder,
-    /// What the repository must hold.
+    /// The kind of artifact that the repository must contain.
     pub category: Option<Category>,
-    /// Only the repositories that mirror an upstream, or only the others.
+    /// `true` lists only the repositories that mirror an upstream registry, and `false` lists only the others.
     pub is_cached: Option<bool>,
 }
 
@@ -107,7 +115,7 @@ fn parse_cursor(text: &str) -> Option<Place> {
 #[derive(Clone, Default)]
 pub(crate) struct Listing(Arc<Mutex<Index>>);
 
-/// A page, and an error if another member has not searched all of its images.
+/// A page, and whether the search was complete. The error means that another member has not searched all of its images.
 type Searched = (Page<Listed>, Result<(), Error>);
 
 /// A request for one page of the index.
@@ -128,7 +136,8 @@ impl Request {
         let search = Search::new(&self.query.text, view)?;
         let places = index.places(self.query.order, &prefixes(caller), &self.pulls, self.after.as_ref());
         let mut items: Vec<Listed> = Vec::new();
-        // Only visible repositories count, so that a page never ends with the name of a hidden repository.
+        // Filter out hidden repositories before counting, so that the cursor of the next page never reveals a hidden
+        // name.
         for (examined, place) in places.filter(|(_, name)| caller.sees(name)).enumerate() {
             if let Some(listed) = self.examine(index, view, &search, &place)? {
                 if items.len() == self.limit {
@@ -180,9 +189,11 @@ impl Request {
 }
 
 impl Contents {
-    /// One page of at most `limit` repositories that the caller may see, after `last`: the `next` of the page before. A
-    /// page can be shorter or empty although the list continues. Repositories that only sources have count as
-    /// never pushed; those of engines and other registries are found only by their names.
+    /// One page of at most `limit` repositories that the caller may see. `last` is the `next` cursor of the previous
+    /// page.
+    ///
+    /// A page can be shorter or empty although the list continues. Repositories that only sources have count as never
+    /// pushed. A search finds the repositories of engines and other registries only by their names.
     pub fn list<'a>(
         &'a self,
         caller: &'a Caller,
@@ -233,7 +244,8 @@ impl Contents {
                 limit,
                 after: after.clone(),
             };
-            // Lists wait here, and not in the threads for blocking work, which pushes and pulls need.
+            // Take the lock before starting the blocking task. A waiting request then occupies none of the blocking
+            // threads, which pushes and pulls need.
             let mut index = self.listing.0.clone().lock_owned().await;
             let view = self.local.view()?;
             let read = move || -> Result<_, Error> {
@@ -255,7 +267,8 @@ impl Contents {
                 let (names, continues) = self.names_elsewhere(caller, last, asked).await;
                 let read_until =
                     if continues { names.last().map(|name| (Reverse(0), name.clone())) } else { None };
-                // The page ends where the first of the two lists ends.
+                // End the page at the earlier of two positions: how far the index was read, and how far the sources
+                // were read.
                 end = end.into_iter().chain(read_until).min();
                 let search = Search::of_names(&query.text);
                 let mut elsewhere = HashMap::new();
@@ -337,6 +350,7 @@ impl Contents {
                 .filter(|name| query.admits(&self.fetcher, name))
                 .map(Listed::named)
                 .collect(),
+            // The cursor is `RANK:NAME`, and every rank is 0 here.
             next: next.map(|name| format!("0:{name}")),
         })
     }

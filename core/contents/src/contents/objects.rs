@@ -1,5 +1,8 @@
 //! Copies the manifests of the S3 objects of other nodes, so that this node can list the objects. Their data is not
 //! copied.
+//!
+//! A bucket is a repository, and each of its objects is stored as a tag with a manifest. The other nodes are the
+//! members of this node's swarm: a group of nodes, each of which stores only a part of the registry.
 
 use std::collections::BTreeSet;
 
@@ -13,17 +16,18 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::contents::Contents;
 
-/// If there were more events since the last run, all tags are checked again.
+/// If the metadata database has had more than this many events since the last run, all tags are checked again.
 const EVENTS_MAX: usize = 20_000;
 
-/// Manifests that are copied at the same time.
+/// The maximum number of manifests that are copied at the same time.
 const AT_ONCE: usize = 32;
 
 impl Contents {
-    /// The repositories that other members of the swarm share and whose names begin with `prefix`, unsorted and
-    /// possibly with duplicates.
+    /// The repositories that other members offer and whose names begin with `prefix`. The list is unsorted, and may
+    /// contain duplicates.
     pub fn repositories_of_members<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Vec<RepositoryName>> {
         Box::pin(async move {
+            // `names` exchanges tags with other nodes. Without it, there is nobody to ask.
             if self.fetcher.names.0.is_none() {
                 return Vec::new();
             }
@@ -31,10 +35,10 @@ impl Contents {
         })
     }
 
-    /// Updates the list of the objects in a repository from other nodes. The result is that of
-    /// [`Checked::complete`](crate::contents::check::Checked::complete).
+    /// Updates this node's list of the objects in a repository with the objects of other nodes. Returns the same
+    /// freshness as [`Checked::complete`](crate::contents::check::Checked::complete).
     ///
-    /// [`Error::Unavailable`] if unreachable nodes may have objects that the list would lack.
+    /// Fails with [`Error::Unavailable`] if unreachable nodes may have objects that the list would lack.
     pub fn gather_objects<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -46,6 +50,8 @@ impl Contents {
             let (_, freshness) = self.repository(repository).await?.complete()?;
             self.fetcher.confirm_absent(repository, None).await?;
             let view = self.local.view()?;
+            // `gathered` has the position in the database's log at which this node last had all manifests. If possible,
+            // check only the changes since then.
             let missing_among_changes = match self.gathered.get(repository) {
                 Some(index) if index == view.index() => return Ok(freshness),
                 Some(index) => missing_since(&view, repository, index)?,
@@ -61,7 +67,7 @@ impl Contents {
                 let found = self.fetcher.manifest_elsewhere(&context, &reference).await;
                 match self.fetcher.unless_unreachable(repository, Some(&reference), found).await {
                     Ok(_) => Ok(true),
-                    // It was deleted meanwhile.
+                    // The object was deleted meanwhile.
                     Err(Error::ManifestUnknown) => Ok(false),
                     Err(error) => Err(error),
                 }
@@ -89,8 +95,8 @@ fn missing_objects(view: &View, repository: &RepositoryName) -> Result<BTreeSet<
     Ok(missing)
 }
 
-/// Like [`missing_objects`], but checks only the tags and digests that changed after command `index`. `None` if there
-/// are too many.
+/// Like [`missing_objects`], but checks only the tags and digests that changed after the log position `index`. `None`
+/// if those changes are unknown or too many.
 fn missing_since(
     view: &View,
     repository: &RepositoryName,

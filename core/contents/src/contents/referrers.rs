@@ -1,4 +1,5 @@
-//! Lists the referrers of a manifest, whichever members and sources have them.
+//! Lists the referrers of a manifest. They may be on this node, on other member nodes of the registry, or at other
+//! sources such as an upstream registry.
 
 use dockless_local::{Error, Freshness, ListOf};
 use dockless_oci::{Descriptor, Digest, RepositoryName};
@@ -11,7 +12,7 @@ impl Contents {
     /// One page of the referrers of a digest; neither the digest nor the repository needs to exist. `artifact_types`
     /// filters by type, unless it is empty.
     ///
-    /// [`Error::Unavailable`] if members that may have referrers do not answer.
+    /// Fails with [`Error::Unavailable`] if members that may have referrers do not answer.
     pub fn referrers<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -25,10 +26,13 @@ impl Contents {
                 self.check(list, self.reader.gather_referrers(repository, subject)).await.complete()?;
             let page = self.reader.referrers(repository, subject, artifact_types, after)?;
             if page.descriptors.is_empty() {
+                // Report an empty list only if it is certain: gathering has succeeded, and no unreachable member may
+                // have the repository.
                 gathered?;
                 self.fetcher.confirm_absent(repository, None).await?;
             } else if gathered.is_err() {
-                // During an outage of another registry, the referrers that are here are served.
+                // Gathering failed, for example during an outage of another registry. Serve the referrers that this
+                // node has, marked as stale.
                 freshness = Freshness::Stale;
             }
             Ok((page, freshness))
@@ -45,8 +49,10 @@ impl Contents {
         self.reader.referrers(repository, subject, &[], after)
     }
 
-    /// The referrers from all members and sources that answer, without annotations. Meant for a copier, which must not
-    /// wait for an absent member, and compares again later.
+    /// The referrers from all members and sources that answer, without annotations.
+    ///
+    /// This is meant for a task that copies images. Such a task must not wait for an absent member, and it picks up
+    /// missing referrers in a later run.
     pub fn available_referrers<'a>(
         &'a self,
         repository: &'a RepositoryName,

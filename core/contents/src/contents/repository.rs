@@ -1,4 +1,7 @@
-//! A snapshot of one repository, taken after the tags of the other members were merged into this node's.
+//! Takes a snapshot of one repository from the ledger, which is the node's metadata database.
+//!
+//! The tags of the registry's other member nodes are merged into the ledger first, through `fetcher.names`. The tags of
+//! other *sources*, such as upstream registries and container engines, are not.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +16,8 @@ use super::Contents;
 use super::check::Checked;
 use crate::kind;
 
-/// A snapshot of one repository with all its tags. While it is open, disk space cannot be reused.
+/// A snapshot of one repository with all its tags. While the snapshot is open, the ledger cannot reuse freed disk
+/// space.
 pub struct RepositoryView {
     pub(super) view: View,
     pub(super) name: RepositoryName,
@@ -32,7 +36,8 @@ impl Contents {
         self.checked(ListOf::Tags(name.clone()), Box::pin(read))
     }
 
-    /// Like [`Contents::repository`], also with the referrers of an image and the manifests of its platforms.
+    /// Like [`Contents::repository`], but first copies the referrers of `image` and the manifests of its platforms from
+    /// other members.
     pub fn repository_with_image<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -56,8 +61,8 @@ impl Contents {
     async fn gather_image(&self, context: &RequestContext, image: &Digest) -> Result<(), Error> {
         let (Some(names), repository) = (&self.fetcher.names.0, &context.repository) else { return Ok(()) };
         names.gather_referrers(repository, image).await?;
-        // Stop at an image that was not pushed: looking for the platforms of an engine's image would ask the engine for
-        // each.
+        // Stop if the image was not pushed. It may come from a container engine, and the walk below would then ask that
+        // engine for every platform.
         if !self.reader.is_known_as_pushed(repository, image)? {
             return Ok(());
         }
@@ -101,7 +106,7 @@ impl RepositoryView {
         Ok(self.view.tags_of(&self.name, digest, limit)?)
     }
 
-    /// The tag that stands for the repository, among its `newest`.
+    /// The tag that represents the repository: `latest` if it exists, or else one of the `newest` tags.
     pub fn describing_tag(&self, newest: &[Tag]) -> Result<Option<Tag>, Error> {
         kind::describing_tag(&self.view, &self.name, newest)
     }
@@ -114,12 +119,14 @@ impl RepositoryView {
         })
     }
 
-    /// The first referrers of the image of [`Contents::repository_with_image`].
+    /// The first `limit` referrers of an image. Pass the image for which [`Contents::repository_with_image`] took this
+    /// snapshot.
     pub fn referrers(&self, image: &Digest, limit: usize) -> Result<Vec<Descriptor>, Error> {
         Ok(self.view.referrers(&self.name, image, None, limit)?)
     }
 
-    /// The bytes of that image or of one of its platforms, with all that it references; `None` if that is unknown.
+    /// The size in bytes of the snapshot's image or of one of its platforms, including everything that it references;
+    /// `None` if the size is unknown.
     pub fn image_size(&self, image: &Digest) -> Result<Option<u64>, Error> {
         image_size(&self.view, &self.name, image)
     }

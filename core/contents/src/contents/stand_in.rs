@@ -1,8 +1,12 @@
 //! Decides what a tag serves when its newest image is only on an unreachable member.
 //!
-//! A deployment may be waiting for that image, so the previous image is not served in its place: a pull waits a while
-//! and then fails. Only after `swarm.absent_after` do pulls fall back to the previous image. Operations that store the
-//! image (copy, tag, sign) never fall back, because the old image would stay under the new name for good.
+//! A deployment may be waiting for that image, so at first the previous image is not served in its place. Instead, a
+//! pull waits a while and then fails. Pulls fall back to the previous image only once the member has been away for the
+//! time in the setting `swarm.absent_after`. Operations that store the image (copy, tag, sign) never fall back, because
+//! the old image would stay under the new name permanently.
+//!
+//! Members are the nodes of a swarm, each of which stores only a part of the registry. The *holders* of a repository
+//! are the members that have a replica of it. `fetcher.names` tracks the pushes to other members.
 
 use std::time::Duration;
 
@@ -34,8 +38,8 @@ pub enum TagUse {
 }
 
 impl TagUse {
-    /// Guesses the use from the `User-Agent`. That of the node's own commands, rules and mirrors begins with
-    /// `dockless`.
+    /// Guesses the use from the `User-Agent` header. The node's own commands, rules and mirrors send a header that
+    /// begins with `dockless`.
     #[must_use]
     pub fn of_client(user_agent: Option<&str>) -> Self {
         let writers = ["dockless", "cosign", "crane", "notation", "oras", "regclient", "skopeo"];
@@ -53,10 +57,11 @@ impl TagUse {
 pub struct Superseded {
     repository: RepositoryName,
     tag: Tag,
+    /// The name of the unreachable member.
     holder: String,
-    /// The latest earlier image of which a member has all parts.
+    /// The most recent earlier image that some member has completely.
     pub previous: Digest,
-    /// Whether pulls fall back to it by now.
+    /// Whether the member has been away so long that pulls fall back to `previous`.
     pub is_overdue: bool,
 }
 
@@ -66,10 +71,11 @@ impl From<Superseded> for Error {
     }
 }
 
-/// The newest image of a tag of which one member has all parts.
+/// One member's answer to the question: which is the most recent image of this tag that you have completely?
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Candidate {
+    /// The image that the tag points to now.
     Newest,
     /// An earlier image, with the time at which the tag moved away from it, in milliseconds since 1970.
     Earlier(u64, Digest),
@@ -79,8 +85,8 @@ pub(super) enum Candidate {
 impl Contents {
     /// Checks whether the newest image of a tag is out of reach.
     ///
-    /// `None` if a member that answers has that image, or if no member has an earlier one. Usually this returns at
-    /// once, because the member that set the tag answers.
+    /// Returns `None` if a reachable member has the newest image, or if no member has an earlier image. Usually this
+    /// returns at once, because the member that set the tag is reachable.
     pub async fn superseded(
         &self,
         repository: &RepositoryName,
@@ -96,6 +102,7 @@ impl Contents {
                 let search: BoxFuture<'_, _> = Box::pin(self.earlier_whole_image(repository, tag, &newest));
                 search.await?
             }
+            // The push was only announced, so on this node the tag still points to the previous image.
             None => self.local.view()?.tag(repository, tag)?,
         };
         let repository = repository.clone();
@@ -111,6 +118,8 @@ impl Contents {
         }
     }
 
+    /// The most recent earlier image that this node or a holder has completely. `None` if there is no such image, or if
+    /// one of them may have the `newest` image.
     async fn earlier_whole_image(
         &self,
         repository: &RepositoryName,
@@ -129,7 +138,8 @@ impl Contents {
         let mut latest = None;
         for candidate in answers.into_iter().flatten().chain([Some(local_candidate)]) {
             match candidate {
-                // A member with an earlier release gives no answer, but may have the newest image.
+                // `None` comes from a member that runs an earlier release. It cannot answer, but may have the newest
+                // image.
                 None | Some(Candidate::Newest) => return Ok(None),
                 Some(Candidate::Earlier(until_ms, image)) => latest = latest.max(Some((until_ms, image))),
                 Some(Candidate::Nothing) => {}
@@ -138,6 +148,7 @@ impl Contents {
         Ok(latest.map(|(_, image)| image))
     }
 
+    /// The most recent image of a tag that this node has completely.
     pub(super) fn candidate(
         &self,
         repository: &RepositoryName,
@@ -145,6 +156,8 @@ impl Contents {
         newest: &Digest,
     ) -> Result<Candidate, Error> {
         let view = self.local.view()?;
+        // If the repository's blobs are spread over the members, a replica lacks some on purpose. Then a missing blob
+        // does not show that the image is out of reach.
         let is_spread = self.fetcher.names.0.as_ref().is_some_and(|names| names.is_spread(repository));
         if is_spread || is_whole(&view, repository, newest)? {
             return Ok(Candidate::Newest);
@@ -153,7 +166,8 @@ impl Contents {
         let earlier = view.earlier_targets(repository, tag, EARLIER_MAX)?;
         let earlier = earlier.into_iter().map(|target| (target.until_ms, target.digest));
         for (until_ms, image) in current.into_iter().chain(earlier) {
-            // Stop at an image that a user has deleted: neither that image nor an older one may return.
+            // Stop at an image that a user has deleted, because neither that image nor an older one may be served
+            // again.
             let unused = view.unused_since(ReferenceKind::Manifest, repository, &image)?;
             if unused.is_some_and(|unused| unused.cause == UnusedCause::Released) {
                 break;
@@ -172,6 +186,7 @@ fn is_whole(view: &View, repository: &RepositoryName, image: &Digest) -> Result<
     let mut lacks_part = false;
     let walked = view.walk_image(repository, image, ImageParts::Entries, |digest, facts| {
         let Some(facts) = facts else {
+            // This node lacks the manifest. That matters only if a change of the manifest, such as a push, is known.
             lacks_part |= view.change(repository, &Reference::Digest(digest))?.is_some();
             return Ok(());
         };

@@ -1,5 +1,7 @@
-//! The sizes and scans of images, and the size of a repository. A member without a replica asks the members that have
-//! one.
+//! Reports the sizes and scan results of images, and the size of a repository.
+//!
+//! In a swarm, each member node stores only a part of the registry. A member without a replica of a repository asks the
+//! *holders*: the members that have a replica. This file also answers those requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,11 +23,12 @@ use crate::scans::{Counts, ScanState};
 /// The kind of the requests between members.
 pub(crate) const KIND: &str = "summaries";
 
-/// The images in one request, and how long a holder may take. A user waits for it.
+/// The maximum number of images in one request.
 const IMAGES_AT_ONCE: usize = 200;
+/// How long a holder may take to answer. The timeout is short, because a user is waiting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// What a list of tags says about an image.
+/// The details that are shown for an image in a list of tags.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ImageSummary {
     /// Its bytes, with all platforms.
@@ -45,13 +48,18 @@ pub struct RepositorySize {
     pub bytes: u64,
 }
 
+/// A request from one member to another.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Question {
+    /// Asks for the size of the repository.
     Size,
+    /// Asks for the summaries of these images.
     Images(Vec<Digest>),
+    /// Asks for the tags and digests that match this search text.
     Search(String),
-    /// A tag, and its newest image.
+    /// Asks which image of this tag the member has completely: the newest image, whose digest is given, or an earlier
+    /// image that could be served in its place.
     StandIn(Tag, Digest),
 }
 
@@ -92,7 +100,8 @@ impl Contents {
         })
     }
 
-    /// The summaries of images. Images that no member describes are left out. Other sources are not asked.
+    /// The summaries of images. An image is left out if neither this node nor a holder reports on it. Upstream
+    /// registries and container engines are not asked.
     pub fn summaries<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -144,7 +153,7 @@ impl Contents {
         let mut summaries = BTreeMap::new();
         for (size, image) in self.local.runtime.blocking("sizes of images", measure).await?? {
             let scans = match self.scans.scan_summary(&context, &image).await {
-                // It was deleted meanwhile.
+                // The image was deleted meanwhile.
                 Err(Error::ManifestUnknown) => continue,
                 scans => scans?,
             };
@@ -160,6 +169,7 @@ impl Contents {
 #[async_trait]
 impl JobHandler for Contents {
     async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
+        // The asking member is unknown, so pass an empty id. Only a search uses the id.
         self.handle_for("", request).await
     }
 

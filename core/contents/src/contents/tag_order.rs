@@ -1,5 +1,8 @@
-//! Lists tags by the time of their push. The ledger orders them by name, so large repositories are sorted once and kept in
-//! memory; what has changed since is read from the ledger's events.
+//! Lists tags by the time of their push.
+//!
+//! The ledger (the node's metadata database) orders tags by name. So the tags of a large repository are sorted once and
+//! cached in memory, and later changes are read from the ledger's events. The list also includes the tags of *sources*,
+//! such as upstream registries and container engines.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,23 +16,27 @@ use dockless_runtime::{BoxFuture, Lru};
 use crate::contents::Contents;
 use crate::contents::check::Checked;
 
-/// The order is cached from this many tags on. Fewer tags are sorted for each request, within a millisecond.
+/// The sorted tags are cached if a repository has at least this many. Fewer tags are sorted for each request, within a
+/// millisecond.
 const CACHED_FROM: usize = 1_000;
 
-/// The most tags in memory, some 60 MB.
+/// The maximum number of cached tags, which take about 60 MB.
 const CACHED_MAX: u64 = 1_000_000;
 
-/// After more events, the tags are sorted again.
+/// If the ledger has had more than this many events since the tags were sorted, they are sorted again.
 pub(crate) const EVENTS_MAX: usize = 2_000;
 
-/// The time of a push, 0 if it is unknown, and the tag.
+/// A tag with its push time in milliseconds since 1970. The time is 0 if it is unknown.
 type DatedTag = (u64, Tag);
 
-/// The tags of repositories, newest first, with the number of the newest command that they reflect.
+/// Caches the tags of each large repository, newest first. Each entry also has the ledger's position (`View::index`) at
+/// the time of sorting.
 pub(crate) struct TagOrders(Lru<RepositoryName, (u64, Arc<[DatedTag]>)>);
 
 impl Default for TagOrders {
     fn default() -> Self {
+        // The first argument limits the number of repositories. Each cached repository has at least `CACHED_FROM` tags,
+        // so at most 1,000 fit, which happens to equal `CACHED_FROM`.
         Self(Lru::with_cost(CACHED_FROM, CACHED_MAX))
     }
 }
@@ -64,8 +71,10 @@ fn parse_cursor(text: &str) -> Option<DatedTag> {
 }
 
 impl Contents {
-    /// One page of at most `limit` tags that contain `filter` in any case, newest first, after `last`: the `next` of the
-    /// page before. Tags of unknown age and those that only sources have come last.
+    /// One page of at most `limit` tags that contain `filter`, ignoring case, newest first.
+    ///
+    /// `last` is the `next` cursor of the previous page. Tags of unknown age come at the end, and so do tags that only
+    /// sources have.
     pub fn newest_tags<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -100,7 +109,8 @@ impl Contents {
                 };
                 let follows_last = |dated: &DatedTag| last.as_ref().is_none_or(|last| dated < last);
 
-                // Take one tag more than the page holds from the sorted tags, and add those that have changed.
+                // Take `limit + 1` of the sorted tags, to learn whether another page follows. Then add the tags that
+                // have changed since the sorting.
                 let start = sorted.partition_point(|dated| !follows_last(dated));
                 let rest = sorted[start..].iter();
                 let unchanged = rest.filter(|(_, tag)| matches(tag) && !changed.contains(tag));

@@ -1,4 +1,7 @@
 //! Lists the tags of a repository.
+//!
+//! The list includes the tags of the registry's other member nodes, which `fetcher.names` merges into this node's
+//! database. It also includes the tags of *sources*, such as upstream registries and container engines.
 
 use dockless_fetch::RequestContext;
 use dockless_local::{Error, ListOf, PAGE_ITEMS_MAX, Page};
@@ -9,8 +12,10 @@ use crate::contents::Contents;
 use crate::contents::check::Checked;
 
 impl Contents {
-    /// One page of the tags of a repository, in byte order, after `last` (which need not exist). It has at most `n`
-    /// items, and at most [`PAGE_ITEMS_MAX`]. Tags of sources that answer in time are included.
+    /// One page of the tags of a repository, in byte order. The page begins after the tag `last`, which need not exist.
+    ///
+    /// The page has at most `n` items, and never more than [`PAGE_ITEMS_MAX`]. It includes the tags of the sources that
+    /// answer in time.
     pub fn tags<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -42,12 +47,15 @@ impl Contents {
                     (Err(error), _) => Err(error),
                 }
             };
+            // Report the repository as unknown only if no unreachable member may have it.
             self.fetcher.unless_unreachable(&context.repository, None, listed).await
         })
     }
 
     /// Like [`Contents::tags`], but fails for a mirrored repository unless the upstream registry's list is complete.
-    /// Programs that copy or update by this list would take a missing tag for a deleted one.
+    ///
+    /// This protects programs that copy or update images based on the list, which would mistake a missing tag for a
+    /// deleted tag.
     pub fn all_tags<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -71,7 +79,7 @@ impl Contents {
         self.checked(ListOf::Tags(context.repository.clone()), Box::pin(read))
     }
 
-    /// The tags of container engines for a repository, including those that the node has too.
+    /// The tags that container engines have in a repository, whether or not this node also stores them.
     pub fn tags_of_engines<'a>(&'a self, context: &'a RequestContext) -> BoxFuture<'a, Vec<Tag>> {
         Box::pin(async move { self.fetcher.lists.tags_of_engines(context).await })
     }

@@ -1,4 +1,5 @@
-//! Queries to other members that do not concern a single repository, such as for their problems.
+//! Queries to the other member nodes of a cluster or swarm. A query does not concern a single repository: for example,
+//! it asks which problems a member has.
 //!
 //! Only members that share their accounts and settings answer each other, because the answers are meant for
 //! administrators.
@@ -15,25 +16,26 @@ use serde_json::Value;
 
 use super::{JobError, Jobs, Worker};
 
-/// The members that are asked at once.
+/// The maximum number of members that are asked at once.
 const MEMBERS_AT_ONCE: usize = 128;
 
 /// Answers one kind of query.
 #[async_trait]
 pub trait QueryHandler: Send + Sync {
-    /// Answers the member with this id.
+    /// Answers a query from the member whose id is `member`.
     async fn answer(&self, member: &str, body: Value) -> Result<Value, JobError>;
 }
 
+/// The handler for each kind of query.
 pub(super) type Handlers = Mutex<BTreeMap<&'static str, Weak<dyn QueryHandler>>>;
 
 /// Why a member has given no answer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Unanswered {
-    /// It will not answer later either.
+    /// The member cannot answer this query, so a retry is pointless.
     #[error("it runs an earlier release, or does not share the accounts")]
     Unsupported,
-    /// It is gone, slow, or has failed.
+    /// The member is unreachable or too slow, or its handler has failed.
     #[error("it does not answer")]
     Silent,
 }
@@ -54,7 +56,7 @@ impl Queries<'_> {
         handler.ok_or(JobError::Refused)?.answer(member, body).await
     }
 
-    /// Asks one member.
+    /// Sends a query to one member, and waits at most `limit` for the answer.
     pub async fn ask<T: DeserializeOwned>(
         self,
         (clock, limit): (&dyn Clock, Duration),

@@ -1,4 +1,8 @@
-//! The repositories that a name in a request may mean. Servers get them from the `Gate`, which adds the permissions.
+//! Finds the repositories that a name in a request may mean: a pushed repository, or the mirror of an upstream
+//! registry.
+//!
+//! Servers call these functions through the `Gate`, which also checks permissions. A swarm is a group of nodes, its
+//! members, that form one registry. `fetcher.names` learns of the pushes to other members.
 
 use dockless_fetch::{RequestContext, UpstreamName, public_name};
 use dockless_local::Error;
@@ -23,8 +27,10 @@ impl Reader {
             };
             let asked = &context.repository;
             let upstream = RequestContext { repository, namespace: None, ..context.clone() };
+            // `explicit` means that the client has named the upstream registry.
             if explicit {
-                // Somebody may have pushed to an alias such as `index.docker.io/app` before a member became a mirror.
+                // Also offer the name as it was requested, if it is an alias such as `index.docker.io/app`. Somebody
+                // may have pushed to the alias before a member became a mirror.
                 let is_alias = context.namespace.is_none() && upstream.repository != *asked;
                 if is_alias && self.was_pushed_to(asked)? {
                     return Ok(vec![upstream, context.clone()]);
@@ -33,9 +39,11 @@ impl Reader {
             }
             let is_by_digest = matches!(reference, Some(Reference::Digest(_)));
             if !is_by_digest && let Some(names) = &self.fetcher.names.0 {
-                // Any tag that was pushed to another node hides the upstream repository, not only the requested one.
-                let is_held = self.local.view()?.usage(asked)?.manifests > 0 && self.was_pushed_to(asked)?;
-                let wanted = if is_held { reference.map(std::slice::from_ref) } else { None };
+                // Ask the other members for all tags, because any pushed tag hides the upstream repository. If this
+                // node already stores pushed content under the name, the requested tag is enough.
+                let has_pushed_content =
+                    self.local.view()?.usage(asked)?.manifests > 0 && self.was_pushed_to(asked)?;
+                let wanted = if has_pushed_content { reference.map(std::slice::from_ref) } else { None };
                 names.refresh(asked, wanted).await;
             }
             if self.was_pushed_to(asked)? {
@@ -50,7 +58,8 @@ impl Reader {
         })
     }
 
-    /// The imported repository that a client may mean, if only other members of a swarm can have it.
+    /// The local repository with images that were imported from another registry, if the client may mean that
+    /// repository and only other members of a swarm can have it.
     pub fn imported_elsewhere(&self, context: &RequestContext) -> Option<UpstreamName> {
         self.fetcher.names.0.as_ref()?;
         let name = public_name::imported(context)?;
@@ -64,7 +73,8 @@ impl Reader {
         if was_pushed { None } else { Some(name) }
     }
 
-    /// Whether a repository exists because of a push. A member of a swarm also has copies that pulls have left.
+    /// Whether a repository exists because of a push. On a member of a swarm, a repository can also exist because pulls
+    /// have cached copies in it.
     fn was_pushed_to(&self, repository: &RepositoryName) -> Result<bool, Error> {
         let view = self.local.view()?;
         let usage = view.usage(repository)?;
@@ -72,7 +82,7 @@ impl Reader {
             return Ok(true);
         }
         if usage.manifests == 0 {
-            // The first push has begun.
+            // Blobs without a manifest mean that the first push has begun.
             return Ok(usage.blobs > 0);
         }
         Ok(view.member()?.is_none() || view.knows_push_to(repository)?)

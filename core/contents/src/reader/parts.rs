@@ -1,4 +1,5 @@
-//! Fetches the parts of an image that only sources have.
+//! Fetches the parts of an image (manifests, blobs and signatures) that this node lacks. They come from *sources*:
+//! other member nodes, upstream registries and container engines.
 
 use std::collections::HashMap;
 
@@ -12,18 +13,21 @@ use super::Holder;
 use crate::reader::Reader;
 
 impl Reader {
-    /// Fetches the parts of an image that only sources have, before it is copied to another repository, where the parts
-    /// would not be found.
+    /// Fetches the parts of an image that only sources have. Call this before copying the image to another repository,
+    /// because the sources would not find the parts under the new name.
     ///
-    /// A part that was never pushed here stays missing, as clients may push single platforms.
+    /// A part that was never pushed to this registry stays missing. That is no error, because clients may push only
+    /// some platforms of an index.
     ///
-    /// [`Error::Unavailable`] names a part that could not be fetched, or that an upstream registry lacks.
+    /// Fails with [`Error::Unavailable`] if a part cannot be fetched, or if an upstream registry lacks it. The message
+    /// names the part.
     pub async fn fetch_parts(&self, context: &RequestContext, image: &Digest) -> Result<(), Error> {
         if self.fetcher.sources.is_empty() {
             return Ok(());
         }
         let repository = &context.repository;
         let mut walk = ImageWalk::new(image.clone());
+        // The names of the pending manifests in error messages, by digest.
         let mut names = HashMap::new();
         while let Some(digest) = walk.next() {
             let name = names.remove(&digest).unwrap_or_else(|| digest.to_string());
@@ -50,8 +54,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Fetches a manifest and its blobs. Returns the manifests that it references and its signatures on other members,
-    /// each with a name for messages.
+    /// Fetches a manifest and its blobs. Returns the manifests to fetch next, each with a name for error messages: the
+    /// entries of an index, and the signatures that other members have.
     async fn fetch_manifest_and_blobs(
         &self,
         context: &RequestContext,
@@ -87,11 +91,13 @@ impl Reader {
         Ok(parts)
     }
 
+    /// Learns from the other members which signatures an image has. Returns the manifests that may contain them.
     async fn signatures_of_members(
         &self,
         repository: &RepositoryName,
         image: &Digest,
     ) -> Result<Vec<Holder>, Error> {
+        // `names` exchanges tags and referrers with the other members. Without it, there is nobody to ask.
         let Some(names) = self.fetcher.names.0.as_ref() else {
             return Ok(Vec::new());
         };
@@ -108,7 +114,7 @@ impl Reader {
     }
 }
 
-/// The name of a part of a manifest for messages: its platform if `index` states one, and its digest.
+/// Describes an entry of `index` for messages, by its digest and, if the index states one, its platform.
 pub fn part_name(index: &Index, digest: &Digest) -> String {
     let entry = index.manifests.iter().find(|entry| entry.digest == *digest);
     match entry.and_then(|entry| entry.platform.as_ref()) {

@@ -1,8 +1,8 @@
 //! Referrers: the manifests of a repository whose subject is a given digest.
 //!
-//! The ledger lists every manifest with a subject. Therefore the indexes that some clients maintain under fallback tags
-//! (`sha256-<hex>`, distribution-spec "Referrers Tag Schema") are never read: their valid entries are in the ledger
-//! already.
+//! The ledger (the node's metadata database) lists every manifest that has a subject. Some clients also maintain
+//! indexes of referrers under fallback tags (`sha256-<hex>`, distribution-spec "Referrers Tag Schema"). Those indexes
+//! are never read, because their valid entries are in the ledger already.
 
 use std::io;
 
@@ -12,10 +12,12 @@ use dockless_runtime::BoxFuture;
 
 use crate::reader::Reader;
 
-/// The maximum size of the descriptors in one page: that of a manifest, which clients can read.
+/// The maximum total size of the descriptors in one page. It equals the size limit of a manifest, so that clients can
+/// read the page.
 pub const REFERRERS_PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Descriptors that are read from the ledger at once. Each can have almost 4 MiB of annotations.
+/// The number of descriptors that are read from the ledger at once. It is small, because each descriptor can have
+/// almost 4 MiB of annotations.
 const DESCRIPTORS_AT_ONCE: usize = 8;
 
 /// The maximum number of descriptors that one request reads, including those that its filter excludes.
@@ -39,7 +41,7 @@ impl Reader {
     /// Copies the referrers of a digest from other nodes or an upstream registry, so that `Reader::referrers` lists
     /// them.
     ///
-    /// [`Error::Unavailable`] if some may be missing afterwards.
+    /// Fails with [`Error::Unavailable`] if some referrers may still be missing afterwards.
     pub fn gather_referrers<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -50,6 +52,7 @@ impl Reader {
                 Some(names) => names.gather_referrers(repository, subject).await.map_err(Error::from),
                 None => Ok(()),
             };
+            // Also ask the registry that runs beside this node on the same machine, if there is one.
             let beside = self.fetcher.lists.list_referrers_beside(repository, subject).await;
             self.mirror.gather_referrers(repository, subject).await.and(of_members).and(beside)
         })
@@ -57,8 +60,8 @@ impl Reader {
 
     /// One page of the referrers of a digest; neither the digest nor the repository needs to exist.
     ///
-    /// `artifact_types` filters by type, unless it is empty. A page has at most [`REFERRERS_PAGE_BYTES_MAX`], or one
-    /// descriptor.
+    /// `artifact_types` filters by type, unless it is empty. A page has at most [`REFERRERS_PAGE_BYTES_MAX`] bytes,
+    /// unless it consists of a single larger descriptor.
     pub fn referrers(
         &self,
         repository: &RepositoryName,

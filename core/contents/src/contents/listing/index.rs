@@ -13,13 +13,14 @@ use dockless_oci::{RepositoryName, Tag};
 use super::ListOrder;
 use crate::kind::{CANDIDATES_MAX, Category, describing_tag};
 
-/// The maximum number of tags in memory, some 30 MB. Beyond it, each repository keeps an equal share: its newest tags.
+/// The maximum number of tags in memory, which take about 30 MB. If the registry has more tags, each repository gets an
+/// equal share of this limit, and keeps its newest tags.
 const TAGS_MAX: u64 = 500_000;
 
-/// The most tags of one repository, which are sorted at each of its changes.
+/// The maximum number of tags that are kept for one repository. They are sorted again whenever the repository changes.
 const TAGS_OF_ONE_MAX: usize = 10_000;
 
-/// After more events, everything is read again.
+/// If more than this many events have occurred since the last update, the index is rebuilt from scratch.
 const EVENTS_MAX: usize = 100_000;
 
 /// When a manifest is pushed again, the push time of at most this many of its tags is read again.
@@ -35,11 +36,12 @@ type Changes = BTreeMap<RepositoryName, BTreeSet<Tag>>;
 #[derive(Default)]
 pub(super) struct IndexedRepository {
     bytes: u64,
-    /// The newest tags first, each with the time of its push or 0. Signature tags are left out.
+    /// The tags, newest first, each with its push time in milliseconds since 1970 (0 if unknown). Signature tags are
+    /// left out.
     newest: Vec<(u64, Tag)>,
-    /// Whether it has older tags than these.
+    /// Whether the repository has older tags that are not in `newest`.
     pub(super) has_older: bool,
-    /// Read when a filter first needs it.
+    /// The kind of artifact in the repository. It is read when a filter first needs it.
     category: OnceCell<Option<Category>>,
 }
 
@@ -69,7 +71,7 @@ impl IndexedRepository {
 /// The repositories that have a manifest.
 #[derive(Default)]
 pub(super) struct Index {
-    /// The number of the newest command that the index reflects; `None` until it is complete.
+    /// The number of the newest ledger command that the index reflects; `None` while the index is incomplete.
     applied: Option<u64>,
     entries: BTreeMap<String, (RepositoryName, IndexedRepository)>,
     by_push: BTreeSet<Place>,
@@ -82,6 +84,7 @@ impl Index {
         let totals = view.totals()?;
         let share = if totals.tags <= TAGS_MAX { TAGS_MAX } else { TAGS_MAX / totals.repositories.max(1) };
         let tags_max = usize::try_from(share).unwrap_or(usize::MAX).clamp(1, TAGS_OF_ONE_MAX);
+        // Clear `applied`, so that the index is rebuilt if this update fails halfway.
         let applied = self.applied.take().filter(|applied| *applied <= view.index());
         if let Some(applied) = applied
             && let Some(changes) = changes_since(view, applied)?
@@ -147,7 +150,7 @@ impl Index {
         self.entries.get(name.as_str()).map(|(_, entry)| entry)
     }
 
-    /// The entries from the name `first` on.
+    /// The entries in order of name, beginning at the name `first`.
     fn starting_at<'a>(
         &'a self,
         first: &str,
@@ -155,8 +158,11 @@ impl Index {
         self.entries.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(_, entry)| entry)
     }
 
-    /// The places after `after` of the repositories that begin with one of `prefixes`, in order. This sorts only the
-    /// repositories below non-empty prefixes, or else those in `pulls`.
+    /// The positions of the repositories whose names begin with one of `prefixes`, in list order, beginning after the
+    /// position `after`.
+    ///
+    /// If a prefix is empty, all repositories match, and only the repositories in `pulls` need sorting. Otherwise the
+    /// matching repositories are collected and sorted.
     pub(super) fn places<'a>(
         &'a self,
         order: ListOrder,
@@ -193,7 +199,8 @@ impl Index {
             ListOrder::Pushed => Box::new(self.by_push.range::<Place, _>(rest).cloned()),
             ListOrder::Size => Box::new(self.by_size.range::<Place, _>(rest).cloned()),
             ListOrder::Pulls | ListOrder::Name => {
-                // The pulled repositories come first. All others have rank 0, and follow by name.
+                // The pulled repositories come first. All others have rank 0, and follow by name. For the order by
+                // name, callers pass an empty `pulls`.
                 let pulled =
                     sorted(pulls.iter().map(|(name, count)| (Reverse(*count), name.clone())).collect());
                 let first_name =
@@ -208,7 +215,7 @@ impl Index {
     }
 }
 
-/// What has changed after a command; `None` if that is not known, or would take long.
+/// The changes since the ledger command `after`; `None` if they are unknown, or too many to read quickly.
 fn changes_since(view: &View, after: u64) -> Result<Option<Changes>, Error> {
     let mut changes = Changes::new();
     let is_complete = EventFollower::after(after).visit_rest(view, EVENTS_MAX, |event| {
@@ -216,7 +223,7 @@ fn changes_since(view: &View, after: u64) -> Result<Option<Changes>, Error> {
             Event::TagSet { repository, tag, .. } | Event::TagDeleted { repository, tag, .. } => {
                 (repository, vec![tag])
             }
-            // The time of a tag that is pushed again changes without an event of its own.
+            // Treat the manifest's tags as changed, because pushing a tag again changes its time without a tag event.
             Event::ManifestPut { repository, digest, created: false, .. } => {
                 let tags = view.tags_of(&repository, &digest, REPUSHED_MAX)?;
                 (repository, tags)

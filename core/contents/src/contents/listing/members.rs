@@ -1,4 +1,7 @@
 //! Searches the tags and digests that only other members of a swarm store.
+//!
+//! A swarm is a group of nodes, its members, each of which stores only a part of the registry. A member need not share
+//! every repository with every other member.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -19,27 +22,32 @@ use crate::stored::catalog::prefixes;
 /// The maximum number of repositories in the answer of one member.
 const FOUND_MAX: usize = 200;
 
-/// The members that are asked at once, and how long each may take. A user waits for them.
+/// The maximum number of members that are asked at once.
 const MEMBERS_AT_ONCE: usize = 64;
+/// How long each member may take to answer. The timeout is short, because a user is waiting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// The tags and digests that match, in repositories whose names do not.
+/// The answer of one member to a search.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Matches {
+    /// The matching tags and digests of each repository. A repository whose name alone matches is not listed.
     found: BTreeMap<RepositoryName, Vec<String>>,
+    /// Whether the search stopped before it had examined all repositories.
     is_cut: bool,
 }
 
 impl Contents {
-    /// The images that other members find, and an error if some may be missing. `names` are repositories of those
-    /// members.
+    /// Asks the other members to search for `text`. Returns the images that they find, and an error if some may be
+    /// missing.
+    ///
+    /// `names` lists repositories that exist outside this node. It is used only to address the requests.
     pub(super) async fn search_elsewhere(
         &self,
         text: &str,
         names: &[RepositoryName],
     ) -> (HashMap<RepositoryName, Vec<Reference>>, Result<(), Error>) {
         let ask = |member: String| async move {
-            // A request is always about a repository that both members share.
+            // Pick any repository that both members share, because every request between members must name one.
             let Some(name) = names.iter().find(|name| self.jobs.shares_with(&member, name)) else {
                 return Ok(None);
             };
@@ -73,7 +81,7 @@ impl Contents {
         (all, completeness)
     }
 
-    /// Searches the repositories that this node shares with a member.
+    /// Answers the search of another member. Only the repositories that this node shares with that member are reported.
     pub(crate) async fn search_for(&self, member: String, text: String) -> Result<Matches, Error> {
         let mut index = self.listing.0.clone().lock_owned().await;
         let view = self.local.view()?;

@@ -9,26 +9,28 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 
 use super::index::IndexedRepository;
 
-/// Further words are ignored, as each is compared with every tag.
+/// The maximum number of words in a search. Further words are ignored, because each word is compared with every tag.
 const WORDS_MAX: usize = 8;
 
-/// Fewer digits of a digest would match by chance.
+/// The minimum length of a word that is looked up as the beginning of a digest. Shorter words would match by chance.
 const DIGITS_MIN: usize = 8;
 
-/// The maximum number of repositories that are read for a digest: as many as one request to the ledger returns.
-const HOLDERS_MAX: usize = 10_000;
+/// The maximum number of repositories that are read for a digest. One query of the metadata database returns at most
+/// this many.
+const REPOSITORIES_MAX: usize = 10_000;
 
 /// The maximum number of matching images that are listed for one repository.
 const FOUND_MAX: usize = 5;
 
 pub(super) struct Search<'a> {
     words: Vec<&'a str>,
-    /// The manifests and blobs whose digest begins with the last word.
+    /// For each repository, its manifests and blobs whose digest begins with the last word.
     content: HashMap<RepositoryName, Vec<(ReferenceKind, Digest)>>,
 }
 
 impl<'a> Search<'a> {
-    /// A search without digests. `app:1.2` is two words.
+    /// Creates a search that does not look for digests. The text is split at white space, `:` and `@`, so `app:1.2` is
+    /// two words.
     pub(super) fn of_names(text: &'a str) -> Self {
         let words =
             text.split(|character: char| character.is_whitespace() || character == ':' || character == '@');
@@ -45,7 +47,7 @@ impl<'a> Search<'a> {
         {
             let digits = word.to_ascii_lowercase();
             for kind in [ReferenceKind::Manifest, ReferenceKind::Blob] {
-                for (digest, repository) in view.holders_by_digits(kind, &digits, HOLDERS_MAX)? {
+                for (digest, repository) in view.holders_by_digits(kind, &digits, REPOSITORIES_MAX)? {
                     search.content.entry(repository).or_default().push((kind, digest));
                 }
             }
@@ -57,8 +59,10 @@ impl<'a> Search<'a> {
         self.words.iter().all(|word| contains(name.as_str(), word))
     }
 
-    /// Finds the images whose manifest, layer or config has the digest. If there are none, finds the tags that contain
-    /// all words that the repository's name lacks.
+    /// Finds the images whose manifest, layer or config matches the digest in the search.
+    ///
+    /// If there are none, searches the tags instead. A tag must contain every word that does not occur in the
+    /// repository's name.
     pub(super) fn find(
         &self,
         view: &View,
@@ -79,7 +83,7 @@ impl<'a> Search<'a> {
         let tag_words: Vec<&str> =
             self.words.iter().copied().filter(|word| !contains(name.as_str(), word)).collect();
         if found.is_empty() && !tag_words.is_empty() {
-            // The index has only the newest tags. Older ones are found by their whole name.
+            // The in-memory index has only the newest tags, so look up an older tag in the database by its exact name.
             if let [word] = tag_words[..]
                 && entry.has_older
                 && let Ok(tag) = Tag::parse(word)
