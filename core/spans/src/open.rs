@@ -1,4 +1,8 @@
 //! Opens a layer: checks that the repository has it, and finds an index that can be trusted.
+//!
+//! The index divides a layer into spans, which can be fetched one by one. The span cache keeps the index and the
+//! fetched spans in one directory for each layer. A source is a place from which this node fetches content, such as
+//! another node.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,6 +31,7 @@ pub enum IfUnindexed {
 }
 
 impl Layers {
+    /// The layer in `directory`, if it is already open and its index was not rejected.
     pub(crate) fn open_now(&self, directory: &Path) -> Option<Arc<Layer>> {
         self.open.lock().get(directory)?.upgrade().filter(|layer| !layer.is_rejected())
     }
@@ -41,6 +46,7 @@ impl Layers {
         self.open_locked(directory, cipher).await
     }
 
+    /// Like `open_cached`, for a caller that already holds the lock `directories`.
     async fn open_locked(&self, directory: &Path, cipher: &Cipher) -> Result<Option<Arc<Layer>>, SpanError> {
         if let Some(layer) = self.open_now(directory) {
             return Ok(Some(layer));
@@ -48,8 +54,8 @@ impl Layers {
         let path = directory.to_owned();
         let key = cipher.clone();
         let open = self.on_disk(move |disk| {
-            // Use an empty record if the file is unreadable: it is rewritten without a sync, and its loss must not cost
-            // the spans.
+            // Use an empty record if the state file is unreadable. That file is rewritten without a sync, so a crash
+            // can destroy it, and the cached spans must remain usable then.
             let record = || CacheState::read(disk, &path).unwrap_or_default();
             Ok(CachedLayer::open(disk, &path, &key)?.map(|cached| (cached, record())))
         });
@@ -62,7 +68,8 @@ impl Layers {
         Ok(Some(registered.upgrade().unwrap_or(new)))
     }
 
-    /// Opens a directory, and creates it with `index` unless another caller has done so meanwhile.
+    /// Creates the directory of a layer with `index`, and opens the layer. If another caller has created the directory
+    /// meanwhile, only opens the layer.
     async fn create(
         &self,
         directory: &Path,
@@ -70,8 +77,8 @@ impl Layers {
         index: Bytes,
         is_verified: bool,
     ) -> Result<Option<Arc<Layer>>, SpanError> {
-        // Allocate before taking the lock, which an eviction takes too. The priority is that of a push, because no file
-        // of the layer can be read without the index.
+        // Allocate disk space before taking the lock, because the allocation may evict layers, and an eviction takes
+        // the same lock. Use the priority of a push, because no file of the layer can be read without the index.
         let allocated = self.runtime.budget.allocate(Priority::Push, index.len() as u64).await;
         let _allocation = allocated.map_err(disk_error)?;
         let _write_lock = self.directories.write().await;
@@ -95,8 +102,11 @@ impl Layers {
             .await
     }
 
-    /// The directory of a layer in the span cache. Each upstream registry has its own directory, because a node that
-    /// may write the names (such as tags) of one upstream must not supply indexes for other repositories.
+    /// The directory of a layer in the span cache. Each upstream registry and each encryption key gets a separate
+    /// directory.
+    ///
+    /// A node may be trusted with the tags of only one upstream. The separation keeps such a node from supplying
+    /// indexes for other repositories.
     pub(crate) fn span_directory(
         &self,
         repository: &dyn Repository,
@@ -131,7 +141,8 @@ impl Layers {
         let repository = repository.clone();
         let digest = digest.clone();
         let cipher = cipher.clone();
-        // The key includes the user, because a container engine may show the layer to this user alone.
+        // Concurrent calls with the same key share one attempt. The key includes the user, because a source such as a
+        // container engine may show the layer to this user alone.
         let key = (directory.clone(), repository.reader_id(), otherwise);
         let open = async move { layers.add_layer(&repository, &digest, &cipher, directory, otherwise).await };
         self.opening.join(key, || Box::pin(open)).await
@@ -146,7 +157,8 @@ impl Layers {
         directory: PathBuf,
         otherwise: IfUnindexed,
     ) -> Result<Arc<Layer>, SpanError> {
-        // Get the read order. It also serves as proof: a source sends it only if its repository has the layer.
+        // Get the read order, which lists the spans that containers read first. The order also proves that the
+        // repository has the layer, because a source sends it only in that case.
         let order = match repository.stored_blob(digest).await {
             Ok(Some(_)) => {
                 let index_directory = self.index_directory(digest)?;
@@ -161,7 +173,8 @@ impl Layers {
                 .await
                 .unwrap_or(None),
         };
-        // Without an order, only reading the whole blob through this repository shows that it has the layer.
+        // Without an order, there is no such proof. Then ignore the cached layer and the indexes of the sources,
+        // because only reading the whole blob through this repository shows that the repository has the layer.
         let layer = match self.open_cached(&directory, cipher).await? {
             Some(layer) if order.is_some() => layer,
             _ => {
@@ -173,6 +186,8 @@ impl Layers {
                     .ok_or_else(|| index_error(digest, &IndexError::Damaged))?
             }
         };
+        // Let later users of this repository open the cached layer directly, unless the layer may have come from a
+        // source that shows it to this user alone.
         if order.is_some() || !repository.has_private_sources() {
             layer.record.lock().add(repository.name());
         }
@@ -195,16 +210,16 @@ impl Layers {
     ) -> Result<(Bytes, bool), SpanError> {
         let _awaited = self.note_awaited(digest);
         let key_id = cipher.id();
-        let of_stored = match key_id {
+        let stored_layer_index = match key_id {
             None => self.plain_index(repository, digest, true).await?.map(|index| (index.file, index.is_own)),
             Some(_) => self.own_index(repository, digest, cipher).await?.map(|file| (file, true)),
         };
-        if let Some(index) = of_stored {
+        if let Some(index) = stored_layer_index {
             return Ok(index);
         }
         let is_valid = |file: &Bytes| cipher.open(file).is_ok_and(|index| index.head.digest == *digest);
-        // Ask for a prepared index first. On a plain request, any member with the layer would build an index, even if
-        // another member has one already.
+        // Ask for a prepared index first, which is one that the other node already has or is responsible for. An
+        // ordinary request makes any node with the layer build an index, even if another node has one already.
         let prepared = key_id.is_none().then_some(LayerPart::PreparedIndex { is_urgent: true });
         let parts = [prepared, Some(LayerPart::Index { key_id: key_id.clone() })];
         for part in parts.into_iter().flatten() {

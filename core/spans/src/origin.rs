@@ -1,4 +1,5 @@
-//! Where an open layer gets its spans: the store, or the sources of a repository that has it.
+//! Where an open layer gets its spans (the parts that can be fetched one by one). They come from this node's blob
+//! store, or from the sources of a repository that has the layer. A source is, for example, another node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +21,14 @@ const SEARCH_EVERY: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct Origin {
     pub(crate) layers: Arc<Layers>,
-    /// The blob in this node's store. It stays readable if garbage collection deletes it.
+    /// The blob in this node's store. An open blob stays readable even if garbage collection deletes it.
     pub(crate) local: Arc<Mutex<Option<Blob>>>,
     current: Arc<Mutex<Current>>,
 }
 
 struct Current {
     repository: Arc<dyn Repository>,
+    /// The earliest monotonic time of the next search for another repository.
     next_search: Duration,
 }
 
@@ -47,7 +49,7 @@ impl Origin {
         self.current.lock().repository.clone()
     }
 
-    /// The blob in the store, also if it has arrived since the layer was opened.
+    /// The blob in the store, even if it arrived only after the layer was opened.
     pub(crate) async fn stored(&self, digest: &Digest) -> Option<Blob> {
         let open = self.local.lock().clone();
         if open.is_some() {
@@ -56,7 +58,7 @@ impl Origin {
         self.repository().stored_blob(digest).await.ok()?
     }
 
-    /// Fails unless the node can get all of the layer, now and without the login of a client.
+    /// Fails unless the node can get the whole layer right now, without the credentials of a client.
     pub(crate) async fn check_reachable(&self, digest: &Digest) -> Result<(), SpanError> {
         if self.stored(digest).await.is_some() {
             return Ok(());
@@ -72,7 +74,8 @@ impl Origin {
         }
     }
 
-    /// After a failure, changes to another repository that can send the layer. Returns whether it did.
+    /// Switches to another repository that can send the layer, and returns whether it found one. Called after a fetch
+    /// has failed.
     pub(crate) async fn relocate(&self, digest: &Digest) -> bool {
         let now = self.layers.runtime.clock.monotonic();
         {
@@ -95,7 +98,8 @@ impl Origin {
     }
 }
 
-/// Whether a source has the whole layer. Asks for the first byte: a source with only some spans sends only whole spans.
+/// Whether a source has the whole layer. The test is a request for one byte, because a source that has only some spans
+/// refuses any range that is not a whole span.
 async fn has_source(repository: &dyn Repository, digest: &Digest) -> Result<bool, SpanError> {
     let request = PartRequest::new(repository, digest, LayerPart::Range { range: 0..1, is_urgent: false });
     Ok(repository.ask_sources(&request, &|bytes: &Bytes| bytes.len() == 1).await?.is_some())

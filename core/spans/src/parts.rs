@@ -1,4 +1,8 @@
-//! Asks sources for the parts of layers, and answers other nodes.
+//! Asks sources (such as other nodes) for the parts of layers, and answers the same requests from other nodes.
+//!
+//! A part is the index of a layer, a range of its bytes, or its order. The index divides the layer into spans, which
+//! can be fetched one by one, and the order lists the spans that containers read first. This node answers from its blob
+//! store if it has the whole layer, and otherwise from its cache of fetched spans.
 
 use std::sync::Arc;
 
@@ -14,13 +18,14 @@ use crate::request::{LayerPart, PartRequest};
 use crate::secret::Cipher;
 use crate::{Layers, order};
 
-/// The maximum length of a requested range, which is that of the longest span.
+/// The maximum length of a requested range, which equals the maximum length of a span.
 const RANGE_BYTES_MAX: u64 = 16 << 20;
 
 /// Which indexes another node gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IndexesFor {
-    /// The other node trusts the sources of this node, and so also gets the indexes that they sent.
+    /// The other node trusts the sources of this node, so it also gets the indexes that this node received from those
+    /// sources.
     SameTrust,
     /// The other node may trust fewer nodes, and gets only indexes that this node has built or checked.
     LessTrust,
@@ -75,7 +80,8 @@ impl Layers {
         let directory = self.index_directory(digest)?;
         match part {
             LayerPart::Order => {
-                // Containers on this node record their reads in the span cache.
+                // Send two orders: the reads of local containers, which are in the span cache, and the reads of other
+                // nodes, which are recorded beside the index.
                 let cached = self.span_directory(&**repository, digest, None)?;
                 let read_both_orders = move |disk: &dyn Disk| {
                     Ok([order::read(disk, &cached), order::read(disk, &directory)].concat().into())
@@ -100,6 +106,8 @@ impl Layers {
             {
                 let bytes = read_range(&content, range.clone()).await?;
                 let offset = range.start;
+                // A reader on the other node waits for this span, so add the span to the order. The order is only a
+                // hint, so an error is ignored.
                 if *is_urgent {
                     let _: Result<(), SpanError> =
                         self.on_disk(move |disk| order::append(disk, &directory, &[offset])).await;
@@ -110,8 +118,10 @@ impl Layers {
         }
     }
 
-    /// The index of a stored layer, for another node. Only the layer's indexer (the node where the layer entered the
-    /// registry) asks a further node for the index, and it never asks a member.
+    /// The index of a stored layer, for another node. Only the layer's indexer may request the index from yet another
+    /// node.
+    ///
+    /// The indexer is the node at which the layer entered the registry. It never asks a member of its own cluster.
     async fn index_for_member(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -119,6 +129,7 @@ impl Layers {
         part: &LayerPart,
         asker: IndexesFor,
     ) -> Result<Option<Bytes>, SpanError> {
+        // Every request is urgent, except a background request for a prepared index.
         let is_urgent = *part != (LayerPart::PreparedIndex { is_urgent: false });
         let index = if repository.is_indexer(digest) && (is_urgent || repository.indexes_in_background()) {
             self.plain_index(repository, digest, is_urgent).await?
@@ -126,6 +137,8 @@ impl Layers {
             self.held_index(&**repository, digest).await?
         };
         match index.filter(|index| index.is_own || asker == IndexesFor::SameTrust) {
+            // There is no index that the other node may get. An `Index` request makes this node build one, whereas a
+            // `PreparedIndex` request does not.
             None if matches!(part, LayerPart::Index { .. }) => {
                 let _awaited = self.note_awaited(digest);
                 self.own_index(repository, digest, &Cipher(None)).await
@@ -134,6 +147,7 @@ impl Layers {
         }
     }
 
+    /// A part of a layer from the span cache. A range is returned only if it is exactly one cached span.
     async fn cached_part(
         &self,
         repository: &dyn Repository,

@@ -1,4 +1,7 @@
 //! Decides when background downloads pause, so that readers get the full bandwidth.
+//!
+//! A reader is a process that reads a file of a mounted image. It waits while the node fetches the missing bytes from a
+//! source, such as another node.
 
 use std::time::Duration;
 
@@ -7,11 +10,12 @@ use parking_lot::Mutex;
 
 /// The pause after an image was opened. Its container is about to start, and has not read anything yet.
 const BEFORE_START: Duration = Duration::from_secs(3);
-/// The pause after a reader has waited, since it probably reads more.
+/// The pause after a reader has waited for data, because the reader will probably read more.
 const AFTER_READ: Duration = Duration::from_secs(1);
-/// The longest pause for one read. Its source may be gone, which must not hold up other images.
+/// The longest pause for one read. The source of that read may be gone, and the downloads of other images must not
+/// stall because of it.
 const DURING_READ_MAX: Duration = Duration::from_secs(5);
-/// How often a paused download checks again, since readers may turn out to want the whole image.
+/// How often a paused download checks again, because the readers may turn out to need the whole image.
 const RECHECK: Duration = Duration::from_millis(250);
 
 /// The reads of a node that wait for a source. Times are monotonic.
@@ -39,7 +43,8 @@ impl Pauses {
         WaitingRead { pauses: self, clock }
     }
 
-    /// How long the download of an image that was opened at `opened` sleeps before it asks again; `None` if it may go on.
+    /// How long a background download must sleep before it calls this again; `None` if it may continue. `opened` is the
+    /// time at which its image was opened.
     pub(crate) fn left(&self, opened: Duration, now: Duration) -> Option<Duration> {
         let reads = self.0.lock();
         let pause = if reads.waiting > 0 { DURING_READ_MAX } else { AFTER_READ };

@@ -1,4 +1,7 @@
-//! Answers a client's request for a small range of a remote layer from its spans.
+//! Answers a client's request for a small range of a layer that this node does not store.
+//!
+//! The index of a layer divides it into spans. Only the spans of the requested range are fetched from a source, such as
+//! another node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +20,15 @@ use crate::origin::Origin;
 use crate::repository::Repository;
 use crate::secret::Cipher;
 
-/// The most bytes of a request that is answered from spans. A client that asks for more is pulling the layer.
+/// The maximum length of a range that is answered from spans. A client that asks for more is pulling the layer.
 pub const SPAN_RANGE_BYTES_MAX: u64 = 8 << 20;
 
 /// How long a source may take to provide the index.
 const INDEX_WITHIN: Duration = Duration::from_secs(10);
 
 impl Layers {
-    /// A layer that is read span by span; `None` if no source has a seekable index of it.
+    /// Opens a layer as a blob that is fetched span by span. Returns `None` if no source provides an index in time, or
+    /// if the layer is not seekable.
     pub async fn blob_in_spans(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -42,7 +46,7 @@ impl Layers {
 struct Spans {
     layer: Arc<Layer>,
     origin: Origin,
-    /// The span that was read last, and where it begins.
+    /// The offset and the bytes of the span that was read last.
     last: Mutex<(u64, Bytes)>,
 }
 

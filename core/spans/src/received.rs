@@ -1,7 +1,8 @@
 //! Gets the index of a stored layer from the node that has built it, so that a registry builds each index once.
 //!
-//! A received index gets the same trust as the index of a layer that this node does not store. It counts only for the
-//! repositories of its [span directory](Layers::span_directory), and a mount checks it against the layer.
+//! A received index is trusted no more than the index of a layer that this node does not store. It is used only for the
+//! repositories that share one [directory of the span cache](Layers::span_directory), and a mount checks it against the
+//! layer. The span cache holds the parts of layers that were fetched from sources, such as other nodes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,10 +24,11 @@ const ASKED_BYTES_MIN: u64 = 1 << 20;
 /// The bytes of a gzip layer that one core indexes in a second, roughly.
 const INDEXED_PER_SECOND: u64 = 100 << 20;
 
-/// A reader waits this much longer for another node than a build would take.
+/// A reader waits for another node as long as a local build would take, plus this margin.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// Without a reader, the node waits this many times as long, because the other node works at low priority.
+/// If no reader waits for the index, the time limit is multiplied by this factor, because the other node works at low
+/// priority.
 const BACKGROUND_PATIENCE: u32 = 60;
 
 /// The index of a layer that is not encrypted.
@@ -40,6 +42,7 @@ impl Layers {
     /// The file of a received index, for a directory of the span cache.
     pub(crate) fn received_path(&self, digest: &Digest, span_directory: &Path) -> Result<PathBuf, SpanError> {
         let name = span_directory.file_name().unwrap_or_default().to_string_lossy();
+        // The name is `DIGEST-SCOPE`. The scope is a hash of the upstream registry and the encryption key.
         let scope = name.rsplit('-').next().unwrap_or_default();
         Ok(self.index_directory(digest)?.join(format!("received-{scope}")))
     }
@@ -57,8 +60,9 @@ impl Layers {
         Ok(self.intact_index(path, &Cipher(None)).await?.map(|file| PlainIndex { file, is_own: false }))
     }
 
-    /// The index of a layer; `None` if the repository does not have the layer in this node's store. The index of a
-    /// large layer is built only if no source sends it in time. `is_urgent` says that a reader waits.
+    /// The index of a layer; `None` if the repository does not have the layer in this node's store.
+    ///
+    /// The index of a large layer is built only if no source sends it in time. `is_urgent` says that a reader waits.
     pub(crate) async fn plain_index(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -71,6 +75,7 @@ impl Layers {
             return Ok(Some(index));
         }
         let directory = self.span_directory(&**repository, digest, None)?;
+        // Ask other nodes, unless the layer is small or `refusals` records that an earlier index of it was wrong.
         if size >= ASKED_BYTES_MIN && self.refusals.get(&directory).is_none() {
             let path = self.received_path(digest, &directory)?;
             let layers = self.clone();

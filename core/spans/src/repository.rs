@@ -1,4 +1,7 @@
 //! The trait [`Repository`]: where layers, their keys and their parts come from.
+//!
+//! The parts of a layer include its index and ranges of its bytes. A source is a place from which a repository fetches
+//! content that this node does not store, such as another node or an upstream registry.
 
 use std::sync::Arc;
 
@@ -26,7 +29,7 @@ pub struct ReceivedPart {
 pub trait Repository: Send + Sync {
     fn name(&self) -> &RepositoryName;
 
-    /// Identifies the reader. Two ids are equal only if sources give both readers the same content.
+    /// Identifies the user who reads. Two users have the same id only if the sources give both the same content.
     fn reader_id(&self) -> String;
 
     /// Whether the repository mirrors an upstream registry.
@@ -35,16 +38,18 @@ pub trait Repository: Send + Sync {
     /// Whether a source shows content to some users only.
     fn has_private_sources(&self) -> bool;
 
-    /// Whether its sources send content only for the login of a client, which the node has for a short time.
+    /// Whether the sources require the credentials of a client. The node keeps such credentials only for a short time.
     fn needs_client_login(&self) -> bool;
 
-    /// Whether the layer entered the registry at this node, which therefore gets its index for all members.
+    /// Whether the layer entered the registry at this node. If so, this node obtains the layer's index for all members
+    /// of the cluster.
     fn is_indexer(&self, layer: &Digest) -> bool;
 
-    /// Whether this node indexes layers for which no reader waits.
+    /// Whether this node indexes layers even if no reader waits for the index.
     fn indexes_in_background(&self) -> bool;
 
-    /// Some other repositories whose manifests reference the layer. Empty unless the user owns the node.
+    /// Other repositories whose manifests reference the layer. The list may be incomplete, and is empty unless the user
+    /// owns the node.
     async fn others_with(&self, layer: &Digest) -> Result<Vec<Arc<dyn Repository>>, SpanError>;
 
     /// Whether one of its manifests references the layer.
@@ -66,7 +71,7 @@ pub trait Repository: Send + Sync {
         is_valid: PartCheck<'_>,
     ) -> Result<Option<ReceivedPart>, SpanError>;
 
-    /// Runs `work` if the store has the layer's file, and keeps garbage collection from deleting it meanwhile.
+    /// Runs `work` if the store has the layer's file, and keeps garbage collection from deleting the file meanwhile.
     async fn while_stored(&self, layer: &Digest, work: BoxFuture<'_, ()>) -> Result<(), SpanError>;
 }
 

@@ -1,11 +1,13 @@
 //! The parts of layers that nodes ask each other for.
+//!
+//! The index of a layer divides it into spans, which can be fetched one by one.
 
 use std::ops::Range;
 
 use dockless_oci::{Digest, RepositoryName};
 use serde::{Deserialize, Serialize};
 
-/// The type of a response with an index or an order.
+/// The media type of a response that contains an index or a read order.
 pub const PART_MEDIA_TYPE: &str = "application/vnd.dockless.layer-part.v1";
 
 /// A request for a part of a layer.
@@ -22,26 +24,26 @@ pub struct PartRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LayerPart {
-    /// The order in which containers have read the layer's spans; may be empty. An answer shows that the repository has
-    /// the layer.
+    /// The order in which containers have read the layer's spans; may be empty. Any answer, even an empty one, proves
+    /// that the repository has the layer.
     Order,
-    /// The layer's index. It must come from a node that has verified the whole layer, and that may write the
-    /// repository's names (such as tags).
+    /// The layer's index. It must come from a node that has verified the whole layer, and that is allowed to change the
+    /// repository's tags.
     Index {
         /// The id of the key, for an encrypted layer.
         key_id: Option<String>,
     },
-    /// The layer's index, only from a node that already has it or is
-    /// [the layer's indexer](crate::Repository::is_indexer). Not for an encrypted layer.
+    /// The layer's index, but only if the asked node already has it or is [responsible for
+    /// it](crate::Repository::is_indexer). Encrypted layers have no prepared index.
     PreparedIndex {
-        /// Whether a reader waits for it.
+        /// Whether a reader waits for the index.
         is_urgent: bool,
     },
     /// A range of the layer's bytes.
     Range {
         /// The offsets of a span in the blob.
         range: Range<u64>,
-        /// Whether a reader waits for them.
+        /// Whether a reader waits for these bytes.
         is_urgent: bool,
     },
 }
@@ -53,7 +55,7 @@ impl LayerPart {
         matches!(self, Self::Index { .. } | Self::PreparedIndex { .. })
     }
 
-    /// What follows the digest in the path of a blob, to ask a registry for this part.
+    /// The suffix that is appended to the URL path of a blob to request this part from a registry.
     #[must_use]
     pub fn path_suffix(&self) -> String {
         match self {
@@ -64,7 +66,7 @@ impl LayerPart {
         }
     }
 
-    /// Splits the last component of such a path into digest and part.
+    /// Splits the last component of a request path, such as `DIGEST.index`, into the digest and the part.
     #[must_use]
     pub fn from_path(text: &str) -> Option<(Digest, Self)> {
         let (digest, suffix) = text.rsplit_once('.')?;

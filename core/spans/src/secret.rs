@@ -1,7 +1,8 @@
-//! Keeps the index and the cached spans of an encrypted layer as secret as the layer.
+//! Keeps the index and the cached spans (fetched parts) of an encrypted layer as secret as the layer.
 //!
-//! The index file of such a layer is a tag of 32 bytes, then the index in AES-256-CTR. The tag is the HMAC of the
-//! index, and selects the cipher's key (synthetic IV). All keys are derived from the layer's key.
+//! The index file of such a layer consists of a 32-byte tag, followed by the index encrypted with AES-256-CTR. The tag
+//! is the HMAC of the plain index, and the key for AES is derived from the tag (as with a synthetic IV). All keys are
+//! derived from the layer's key.
 
 use bytes::{Bytes, BytesMut};
 use dockless_index::{IndexError, LayerIndex};
@@ -10,7 +11,7 @@ use dockless_trust::encryption::LayerKey;
 
 const TAG_BYTES: usize = 32;
 
-/// A stream cipher for the bytes of a file, or none.
+/// A stream cipher for the bytes of a file. Without a key, it leaves the bytes unchanged.
 #[derive(Clone, Default)]
 pub(crate) struct Cipher(pub(crate) Option<LayerKey>);
 
@@ -23,17 +24,18 @@ impl Cipher {
         bytes.freeze()
     }
 
-    /// The cipher for another file.
+    /// Derives an independent cipher for another file, which `purpose` identifies.
     pub(crate) fn derive(&self, purpose: &[u8]) -> Self {
         Self(self.0.as_ref().map(|key| key.derive(purpose)))
     }
 
-    /// An id that tells the indexes for different keys apart, and reveals nothing about the key.
+    /// An id of the key, which distinguishes indexes that were encrypted with different keys. The id reveals nothing
+    /// about the key.
     pub(crate) fn id(&self) -> Option<String> {
         Some(hex::encode(&self.0.as_ref()?.derive(b"id").authenticate(&[])[..16]))
     }
 
-    /// Encrypts an index, if there is a key, into the form that is stored and sent.
+    /// Converts an index into the form that is stored and sent: encrypted if there is a key, and otherwise unchanged.
     pub(crate) fn seal(&self, index: Vec<u8>) -> Bytes {
         let Some(key) = &self.0 else { return index.into() };
         let tag = key.derive(b"index").authenticate(&index);
@@ -55,7 +57,7 @@ impl Cipher {
     }
 }
 
-/// The head of an index, and how to read the rest from its file.
+/// The decoded head of an index, with the offset and the cipher that are needed to read the rest of the index file.
 pub(crate) struct OpenedIndex {
     pub(crate) head: LayerIndex,
     /// Where the index begins in the file.

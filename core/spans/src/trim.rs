@@ -1,4 +1,6 @@
 //! Limits the size of the span cache, evicts layers when the disk is full, and removes the layers of deleted images.
+//!
+//! The span cache has a directory for each layer, with the parts (spans) of the layer that this node has fetched.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -13,8 +15,9 @@ use crate::cache::CacheState;
 use crate::error::SpanError;
 use crate::{Layers, found};
 
-/// The span cache is trimmed at this interval, and when it has grown by this share of its size.
+/// The span cache is trimmed at least this often.
 const TRIM_INTERVAL: Duration = Duration::from_secs(60);
+/// The cache is also trimmed as soon as it has grown by more than `1 / TRIM_SHARE` of its size limit.
 const TRIM_SHARE: u64 = 16;
 /// The polling interval for the growth of the cache.
 const POLL: Duration = Duration::from_secs(1);
@@ -34,8 +37,8 @@ struct ListedLayer {
 }
 
 impl Layers {
-    /// Allows trimming. The mounts from before the restart must [keep](Layers::keep_directories) their directories
-    /// first.
+    /// Allows trimming. Before this call, the mounts that survived the restart must [protect](Layers::keep_directories)
+    /// their directories.
     pub fn allow_trimming(&self) {
         self.may_trim.store(true, Ordering::Relaxed);
     }
@@ -78,15 +81,15 @@ impl Layers {
         Ok(())
     }
 
-    /// Closes the layers that nobody reads, and lists all cached layers with their last use, the latest first. The list
-    /// is empty until trimming is allowed.
+    /// Closes the layers that nobody reads, and lists all cached layers with the time of their last use, most recent
+    /// first. The list is empty until trimming is allowed.
     async fn list(&self) -> Result<Vec<ListedLayer>, SpanError> {
         if !self.may_trim.load(Ordering::Relaxed) {
             return Ok(Vec::new());
         }
         let open: Vec<_> = self.open.lock().values().filter_map(Weak::upgrade).collect();
         for layer in open.into_iter().filter(|layer| !layer.is_rejected()) {
-            // On a full disk the old record stays.
+            // Ignore an error: if the disk is full, the layer keeps its old record.
             let _: Result<(), SpanError> = layer.save().await;
             self.recent.remove(&layer.cached.directory);
         }
@@ -96,7 +99,7 @@ impl Layers {
             for entry in found(disk.list(&root))?.unwrap_or_default() {
                 let directory = root.join(entry.name);
                 let mut record = CacheState::read(disk, &directory).unwrap_or_default();
-                // Spans may have been written after the record.
+                // Check the size of the data file too, because spans may have been written after the record was saved.
                 record.bytes = record.bytes.max(disk.used_bytes(&directory.join("data")).unwrap_or(0));
                 entries.push(ListedLayer { used_ns: used_ns(disk, &directory), record, directory });
             }
@@ -106,7 +109,7 @@ impl Layers {
         self.on_disk(list).await
     }
 
-    /// Removes a layer unless it was used after `listed_ns`; returns whether it did.
+    /// Removes a layer unless it was used after `listed_ns`; returns whether the layer was removed.
     async fn evict(self: Arc<Self>, directory: PathBuf, listed_ns: i128) -> bool {
         let _write_lock = self.directories.write().await;
         if self.is_in_use(&directory) {
@@ -119,6 +122,7 @@ impl Layers {
         self.on_disk(remove).await.unwrap_or(false)
     }
 
+    /// Whether the layer in `directory` is open, or is protected for a mount whose image is not open yet.
     fn is_in_use(&self, directory: &Path) -> bool {
         let mut kept = self.kept.lock();
         kept.retain(|names| names.strong_count() > 0);
@@ -153,6 +157,7 @@ fn is_referenced(
     record: &CacheState,
     directory: &Path,
 ) -> Result<bool, SpanError> {
+    // The name of the directory is `ALGORITHM-HEX-SUFFIX`, where the first two parts are the layer's digest.
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     let digest =
         name.rsplit_once('-').and_then(|(digest, _)| Digest::parse(&digest.replacen('-', ":", 1)).ok());

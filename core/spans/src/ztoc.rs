@@ -12,7 +12,8 @@ use crate::repository::Repository;
 use crate::secret::Cipher;
 
 impl Layers {
-    /// The ztoc of a layer in this node's store; `None` for a layer that SOCI cannot read, and therefore pulls.
+    /// The ztoc of a layer in this node's store; `None` if soci-snapshotter cannot read the layer lazily. The
+    /// snapshotter pulls such a layer completely.
     pub async fn ztoc(
         self: &Arc<Self>,
         repository: &Arc<dyn Repository>,
@@ -25,6 +26,7 @@ impl Layers {
             return Ok(None);
         }
         let content = repository.stored_blob(digest).await?.ok_or_else(missing)?;
+        // A ztoc contains the digest of each span, which is a range of the layer that can be decompressed by itself.
         let mut digests = Vec::new();
         for range in soci::span_ranges(&index) {
             let bytes = read_range(&content, range).await?;

@@ -14,8 +14,10 @@ use crate::error::StoreError;
 /// The maximum length of one read. Larger reads were not faster in measurements.
 pub const READ_BYTES_MAX: usize = 256 * 1024;
 
-/// The length to read while the speed of the client is unknown. A blocked reader then holds 32 KiB, so that a slow
-/// client costs less than 64 KiB together with the buffers of its connection.
+/// The length of a read while the speed of the client is unknown.
+///
+/// A blocked reader then holds 32 KiB. Together with the buffers of its connection, a slow client costs less than 64
+/// KiB.
 pub const READ_BYTES_FIRST: usize = 32 * 1024;
 
 /// An open blob. Clones read the same file. A blob that is deleted or replaced meanwhile can still be read.
@@ -31,21 +33,24 @@ pub struct Blob {
 pub struct Sent {
     /// Bytes that the socket accepted, at least one.
     pub bytes: usize,
-    /// Whether the file was verified and did not change while it was sent. If not, these bytes must be read again with
-    /// [`Blob::read`] before more is sent, and the response must be cut if that fails.
+    /// Whether the file was verified and did not change while it was sent.
+    ///
+    /// If not, these bytes must be read again with [`Blob::read`] before more is sent, and the response must be aborted
+    /// if that read fails.
     pub verified: bool,
 }
 
 /// The trait that a storage driver implements to supply the bytes of a [`Blob`].
 #[async_trait]
 pub trait BlobRead: Send + Sync {
-    /// As [`Blob::try_read`]; `max` is at least 1 and at most [`READ_BYTES_MAX`], and `offset + max` within the blob.
+    /// As [`Blob::try_read`]; `max` is at least 1 and at most [`READ_BYTES_MAX`], and `offset + max` is within the
+    /// blob.
     fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>>;
 
     /// As [`Blob::will_read`].
     fn will_read(&self, _range: Range<u64>) {}
 
-    /// As [`Blob::sendable`]; `max` is at least 1, and `offset + max` within the blob.
+    /// As [`Blob::sendable`]; `max` is at least 1, and `offset + max` is within the blob.
     fn sendable(&self, _offset: u64, _max: usize) -> usize {
         0
     }
@@ -94,14 +99,14 @@ impl Blob {
         }
     }
 
-    /// Up to `max` bytes from `offset`: at least one before the end of the blob, none at its end.
+    /// Reads up to `max` bytes from `offset`. The result is empty only at the end of the blob.
     ///
-    /// The bytes are verified before they are returned, with one exception: a blob that was never verified and is too
-    /// large to be hashed first is hashed while it is read in order. Its last bytes are held back until the digest
-    /// matches, so a damaged blob is never returned completely.
+    /// The bytes are verified before they are returned, with one exception. If a blob was never verified and is too
+    /// large to be hashed in advance, it is hashed while it is read in order. Its last bytes are held back until the
+    /// digest matches, so a damaged blob is never returned completely.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`]: the caller must cut the response instead of finishing it. [`StoreError::Io`].
+    /// [`StoreError::Damaged`]: the caller must abort the response instead of finishing it. [`StoreError::Io`].
     pub async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
         match self.clamp(offset, max) {
             0 => Ok(Bytes::new()),
@@ -109,8 +114,10 @@ impl Blob {
         }
     }
 
-    /// How many of the `max` bytes from `offset` [`Blob::try_send`] can probably send without waiting: they are
-    /// verified, and a few samples are in memory. Never blocks. 0 if the blob can only be read.
+    /// How many of the `max` bytes from `offset` can probably be sent without waiting for the disk. Never blocks.
+    ///
+    /// Bytes count if they are verified and a few samples of them are in memory. Returns 0 if the blob does not support
+    /// [`Blob::try_send`].
     #[must_use]
     pub fn sendable(&self, offset: u64, max: usize) -> usize {
         match self.left(offset, max) {
@@ -119,8 +126,10 @@ impl Blob {
         }
     }
 
-    /// Sends up to `max` bytes from `offset`, at least one, to a non-blocking socket with `sendfile`, without copying
-    /// them into this process. `None` means that [`Blob::read`] must be used, or that `offset` is the end of the blob.
+    /// Sends between one and `max` bytes from `offset` to a non-blocking socket. `sendfile` avoids copying them into
+    /// this process.
+    ///
+    /// `None` means that [`Blob::read`] must be used, or that `offset` is the end of the blob.
     ///
     /// Only verified bytes are sent; [`Sent::verified`] tells whether the file changed meanwhile. This waits for the
     /// disk if the bytes are not in memory: check [`Blob::sendable`] first.
@@ -152,6 +161,7 @@ impl Blob {
         self.left(offset, max).min(READ_BYTES_MAX)
     }
 
+    /// The number of bytes from `offset` to the end of the blob, but at most `max`.
     fn left(&self, offset: u64, max: usize) -> usize {
         usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX).min(max)
     }

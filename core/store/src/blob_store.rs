@@ -1,4 +1,7 @@
 //! The trait [`BlobStore`]: storage of blobs and uploads.
+//!
+//! A large blob is divided into pieces. Its chain list holds the SHA-256 state between each two pieces, so that every
+//! piece can be verified by itself. A bucket is a bucket of an object storage service, such as Amazon S3.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -13,12 +16,13 @@ use crate::chain::ChainList;
 use crate::error::StoreError;
 use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 
-/// A file outside the store whose digest is proven by a complete chain of verified pieces.
+/// A file outside the store whose digest is proven, because all of its pieces were verified against a chain list.
 #[derive(Clone, Debug)]
 pub struct VerifiedFile {
     /// The path of the file.
     pub path: PathBuf,
-    /// The file's metadata after the last piece was written. Until then, only verified pieces were written to it.
+    /// The file's metadata after the last piece was written. Up to that time, only verified pieces were written to the
+    /// file.
     pub identity: Stat,
     /// The chain list against which all pieces were verified.
     pub list: ChainList,
@@ -57,12 +61,13 @@ pub trait BlobStore: Send + Sync {
     /// The SHA-256 blobs in buckets whose digests begin with the byte `first`, with their sizes.
     ///
     /// # Errors
-    /// [`StoreError::Io`]; [`StoreError::Unavailable`] if the prefix belongs to another registry.
+    /// [`StoreError::Io`]; [`StoreError::Unavailable`] if the configured prefix in the bucket belongs to another
+    /// registry.
     async fn list_buckets(&self, _first: u8) -> Result<HashMap<Digest, u64>, StoreError> {
         Ok(HashMap::new())
     }
 
-    /// Whether a blob is in a shared bucket. Asks only the ledger.
+    /// Whether a blob is in a shared bucket. Reads only the ledger, and sends no request to the bucket.
     fn sharing(&self, _digest: &Digest) -> Sharing {
         Sharing::Own
     }
@@ -94,15 +99,19 @@ pub trait BlobStore: Send + Sync {
     /// is final), [`StoreError::UploadUnknown`], [`StoreError::Io`].
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError>;
 
-    /// Reads between one and `max` bytes of an unfinished upload. They are not verified; used by readers that follow a
-    /// transfer and hold back its end.
+    /// Reads between one and `max` bytes of an unfinished upload. The bytes are not verified.
+    ///
+    /// This is for readers that stream a blob while it is still arriving. They hold back its last bytes until it is
+    /// verified.
     ///
     /// # Errors
-    /// [`StoreError::UploadUnknown`] if the upload is shorter or finished, [`StoreError::Io`].
+    /// [`StoreError::UploadUnknown`] if the upload has no byte at `offset` or is finished, [`StoreError::Io`].
     async fn read_upload(&self, id: &UploadId, offset: u64, max: usize) -> Result<Bytes, StoreError>;
 
-    /// Opens the file of an upload that has bytes, as a faster way to [`BlobStore::read_upload`] that still works after
-    /// the upload is finished. The caller must stay within the written bytes. `None` if the driver has no files.
+    /// Opens the file of a non-empty upload. `None` if the driver has no files.
+    ///
+    /// Reading the file is faster than [`BlobStore::read_upload`], and still works after the upload is finished. The
+    /// caller must stay within the written bytes.
     ///
     /// # Errors
     /// [`StoreError::UploadUnknown`], [`StoreError::Io`].
@@ -117,7 +126,8 @@ pub trait BlobStore: Send + Sync {
     /// [`StoreError::UploadUnknown`], [`StoreError::Io`].
     async fn upload_digest(&self, id: &UploadId, algorithm: Algorithm) -> Result<Option<Digest>, StoreError>;
 
-    /// The chain list of the bytes that were written so far, for an upload that will have `size` bytes; `None` if it is unknown.
+    /// The chain list of the bytes that were written so far, for an upload that will have `size` bytes; `None` if the
+    /// list is unknown.
     ///
     /// # Errors
     /// [`StoreError::UploadUnknown`], [`StoreError::Io`].
@@ -135,16 +145,17 @@ pub trait BlobStore: Send + Sync {
     /// exists afterwards.
     ///
     /// # Errors
-    /// [`StoreError::NotSealed`] if it was not sealed with the same digest before, [`StoreError::UploadUnknown`],
-    /// [`StoreError::DiskFull`], [`StoreError::Io`] (the blob may then exist without being durable).
+    /// [`StoreError::NotSealed`] if the upload was not sealed with the same digest before,
+    /// [`StoreError::UploadUnknown`], [`StoreError::DiskFull`], [`StoreError::Io`] (the blob may then exist without
+    /// being durable).
     async fn publish(&self, id: &UploadId, digest: &Digest) -> Result<(), StoreError>;
 
     /// Stores bytes as the durable blob of `digest`, without an upload. Meant for small blobs: all bytes stay in memory
     /// until they are stored.
     ///
     /// # Errors
-    /// [`StoreError::DigestMismatch`], [`StoreError::DiskFull`], [`StoreError::Io`] (the blob may then exist without being
-    /// durable).
+    /// [`StoreError::DigestMismatch`], [`StoreError::DiskFull`], [`StoreError::Io`] (the blob may then exist without
+    /// being durable).
     async fn store(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError>;
 
     /// Durably turns the file at [`incoming_path`](crate::incoming_path) into the blob of `digest`.
@@ -159,8 +170,10 @@ pub trait BlobStore: Send + Sync {
     /// Whether [`BlobStore::take_verified`] can take a file of `size` bytes.
     fn takes_verified(&self, size: u64) -> bool;
 
-    /// Makes a file the blob of `digest`, durably, without copying or hashing it. Returns `false`, and leaves the file, if it was
-    /// changed since it was verified, no longer exists or is on another file system.
+    /// Durably turns a file into the blob of `digest`, without copying or hashing it.
+    ///
+    /// Returns `false` and leaves the file alone if it has changed since its verification, no longer exists, or is on
+    /// another file system.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the file may be gone.
@@ -183,7 +196,7 @@ pub trait BlobStore: Send + Sync {
     /// [`StoreError::Damaged`], [`StoreError::Io`].
     async fn scrub(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError>;
 
-    /// Deletes blobs durably; returns the freed bytes. Missing ones are ignored. Current readers can finish.
+    /// Deletes blobs durably; returns the freed bytes. Missing blobs are ignored. Current readers can finish.
     ///
     /// # Errors
     /// [`StoreError::Io`]; some of the blobs may be deleted.

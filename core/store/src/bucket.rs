@@ -1,11 +1,12 @@
 //! Blobs in a bucket of an object storage service: Amazon S3, Azure Blob Storage or Google Cloud Storage.
 //!
-//! Uploads are received and hashed on the local disk, by a [`FilesystemStore`](crate::FilesystemStore). A published blob is
-//! copied to the bucket and then removed from the disk, so a crash in between leaves it where it can still be read. Blobs that
-//! were on the disk before stay readable until [`BlobStore::settle`] moves them.
+//! Uploads are received and hashed on the local disk, by a [`FilesystemStore`](crate::FilesystemStore). A published
+//! blob is copied to the bucket and then removed from the disk, so the blob stays readable after a crash between these
+//! steps. Blobs that were on the disk before the bucket was configured stay readable until [`BlobStore::settle`] moves
+//! them.
 //!
-//! To move blobs between buckets, two stores are nested: the store of the old bucket, marked `leaving`, acts as the
-//! disk of the store of the new bucket, which takes over its blobs.
+//! To move blobs between buckets, two stores are nested. The store of the old bucket is marked `leaving`, and serves as
+//! the `disk` of the new bucket's store. The new store then moves the blobs out of it.
 //!
 //! ```text
 //! PREFIX/owner                                     the node that uses the prefix
@@ -18,8 +19,10 @@
 //! PREFIX/metadata/<number>-<time>-...              snapshots of the ledger (`metadata`)
 //! ```
 //!
-//! In a prefix that a cluster shares, the names of blobs and chain lists end in `.<generation>`, and the ledger (the
-//! metadata database) records which generation is current (see `shared`).
+//! A chain list holds the SHA-256 states that verify single pieces of a blob. The ledger is the metadata database.
+//!
+//! The members of a cluster can share one prefix. The names of blobs and chain lists then end in `.<generation>`, a
+//! random number, and the ledger records which generation is current (see the module `shared`).
 
 mod azure;
 mod client;
@@ -86,21 +89,22 @@ const PART_BYTES_MIN: u64 = 8 << 20;
 /// The maximum number of parts of an upload to the bucket, which is Amazon's limit.
 const PARTS_MAX: u64 = 10_000;
 
-/// Parts of one blob that are sent at the same time. Together with [`BLOBS_AT_ONCE`] it bounds the memory for them to
-/// 128 MiB for blobs below 80 GB.
+/// The number of parts of one blob that are sent at the same time. Together with [`BLOBS_AT_ONCE`], this limits the
+/// memory for parts to 128 MiB, as long as blobs are smaller than 80 GB.
 const PARTS_AT_ONCE: usize = 4;
 
 /// The maximum number of blobs that are copied to the bucket at the same time. Further blobs wait.
 const BLOBS_AT_ONCE: usize = 4;
 
-/// Blobs that are deleted at the same time, by all callers together. Each takes two round trips.
+/// The maximum number of concurrent blob deletions, for all callers together. Each deletion takes two round trips.
 const DELETED_AT_ONCE: usize = 128;
 
-/// The number of locks for digests: pushes and deletions of different blobs rarely share one.
+/// The number of locks for digests. It is large enough that operations on different blobs rarely share a lock.
 const LOCKS: usize = 4096;
 
-/// How many times a copy within the bucket is polled for completion, and the pause between polls: a minute in total.
+/// How many times a copy within the bucket is polled for completion. The polls take a minute in total.
 const COPY_POLLS_MAX: usize = 600;
+/// The pause between two such polls.
 const COPY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a request is retried when the service does not answer or is too busy.
@@ -109,7 +113,7 @@ const RETRIED_MAX: Duration = Duration::from_secs(60);
 /// How long the first request is retried: briefly, so that a wrong address is reported soon.
 const RETRIED_AT_START: Duration = Duration::from_secs(3);
 
-/// How long a signed address is valid. A download only has to begin in this time.
+/// How long a signed URL is valid. A download only has to begin in this time.
 const SIGNED_FOR: Duration = Duration::from_secs(5 * 60);
 
 /// The error codes with which the three services report a missing object.
@@ -127,7 +131,7 @@ pub struct BucketStore {
     leaving: bool,
     /// Set if the members of a cluster share the prefix.
     shared: Option<Arc<Shared>>,
-    /// Whether a blob could not be stored since the last write of [`BucketStore::check`].
+    /// Whether storing a blob has failed since [`BucketStore::check`] last wrote its test object.
     has_failed_write: AtomicBool,
     outage: Outage,
     copying: tokio::sync::Semaphore,
@@ -138,12 +142,12 @@ pub struct BucketStore {
 /// The access to the bucket, which the store shares with its open blobs.
 pub(crate) struct BucketAccess {
     runtime: Runtime,
-    /// The disk, or another bucket in front of it.
+    /// The store on the local disk, or the store of an old bucket that wraps the disk.
     disk: Arc<dyn BlobStore>,
     bucket: Arc<dyn ObjectStore>,
     prefix: Path,
     owner: Option<Owner>,
-    /// Set if clients are redirected.
+    /// Set if clients are redirected to the bucket for downloads.
     signer: OnceLock<Arc<dyn Signer>>,
     /// In a shared prefix, a `BucketAccess` is made for a single blob, and this is the generation that it addresses.
     generation: Option<Generation>,
@@ -156,8 +160,9 @@ pub(crate) struct BucketAccess {
 impl BucketStore {
     /// Opens a store that keeps blobs in the bucket of `settings`, and uploads in `disk`.
     ///
-    /// `disk` may be the store of another bucket. `node` is a persistent id without blanks, under which the node owns
-    /// the prefix. If the bucket `is_known` to have worked with these settings, it need not answer now.
+    /// `disk` may be the store of another bucket. `node` is a persistent id without spaces, under which the node owns
+    /// the prefix. `is_known` means that the bucket has worked with these settings before. In that case the store opens
+    /// even if the bucket does not answer now.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the settings are invalid, the bucket cannot be used, `disk` uses the same bucket and prefix,
@@ -208,8 +213,8 @@ impl BucketStore {
 
     /// Whether `node` has blobs below the prefix of `settings`.
     ///
-    /// `has_none` means that the node believes it has no blobs there. Then a refused key counts as "no blobs", and a
-    /// bucket that `is_known` to work is not asked at all.
+    /// `has_none` means that the node believes it has no blobs there. In that case, refused credentials count as "no
+    /// blobs". If the bucket has also worked with these settings before (`is_known`), it is not asked at all.
     ///
     /// # Errors
     /// [`StoreError::Io`]: the bucket cannot be read.
@@ -243,8 +248,11 @@ impl BucketStore {
         self.leaving
     }
 
-    /// Deletes what interrupted pushes and deletions have left in a shared prefix and is older than `grace`, at most once
-    /// in that time. Continues where an interrupted sweep ended. Returns the number of deleted objects.
+    /// Deletes the objects that interrupted pushes and deletions have left in a shared prefix, and returns their
+    /// number.
+    ///
+    /// Only objects older than `grace` are deleted, and a sweep runs at most once per `grace`. An interrupted sweep
+    /// continues where it stopped.
     pub fn sweep(&self, grace: Duration) -> BoxFuture<'_, Result<u64, StoreError>> {
         Box::pin(async move {
             match &self.shared {
@@ -256,8 +264,8 @@ impl BucketStore {
         })
     }
 
-    /// Transfers a shared prefix from a single node to the cluster that it has created, or claims a new prefix for a
-    /// cluster that has left its old one.
+    /// Updates the ownership of a shared prefix. When a single node has created a cluster, its prefix passes to the
+    /// cluster. When a cluster has left its old prefix, it claims the new prefix.
     ///
     /// If neither is due, this reads only the ledger.
     pub fn follow_membership(&self) -> BoxFuture<'_, Result<(), StoreError>> {
@@ -269,8 +277,8 @@ impl BucketStore {
         })
     }
 
-    /// If this member is leaving a shared prefix, records that, so that the cluster can claim another prefix once no
-    /// member uses the old one.
+    /// Records in the ledger that this member is leaving a shared prefix, if that is the case. The cluster can claim
+    /// another prefix once no member uses the old prefix.
     ///
     /// # Errors
     /// [`StoreError::Io`]; [`StoreError::Unavailable`] without a quorum.
@@ -353,7 +361,8 @@ impl BucketStore {
 
     /// Serialises changes of one blob.
     async fn lock(&self, digest: &Digest) -> tokio::sync::MutexGuard<'_, ()> {
-        // Skip the first byte of the digest: the blobs of one deletion share it, and would all wait for the same locks.
+        // Choose the lock by the second and third byte of the digest. The blobs of one batch of deletions have the same
+        // first byte, so using that byte would make them wait for the same locks.
         let number = digest.bytes().skip(1).take(2).fold(0, |number, byte| (number << 8) | usize::from(byte));
         self.locks[number % LOCKS].lock().await
     }
@@ -381,7 +390,8 @@ impl BucketStore {
                 None => Ok(()),
             }
         };
-        // An outage does not interrupt the upload: on a slow link, the upload itself may be why a check timed out.
+        // Do not cancel the upload when an outage is reported. On a slow link, the upload itself may be the reason why
+        // the health check timed out.
         if let Err(error) = stored.await {
             self.has_failed_write.fetch_or(matches!(error, StoreError::Io(_)), Ordering::Relaxed);
             self.outage.check()?;
@@ -404,7 +414,8 @@ impl BucketStore {
         Ok(freed_on_disk.max(freed_in_bucket))
     }
 
-    /// Copies a blob from the bucket to the disk, verified, and removes it from the bucket unless other members read it.
+    /// Copies a blob from the bucket to the disk and verifies it. Then removes it from the bucket, unless the prefix is
+    /// shared with other members.
     async fn to_disk(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
         if self.is_shared() && self.access.disk.open(digest).await?.is_some() {
             return Ok(None);
@@ -413,6 +424,7 @@ impl BucketStore {
         let size = object.size;
         let blob = Reader::open(object);
         blob.will_read(0..size);
+        // Every upload needs a repository, so use a placeholder name.
         let repository = dockless_oci::name::RepositoryName::parse("storage/move")
             .map_err(|error| StoreError::Io(error.to_string()))?;
         let upload = NewUpload { repository, subject: String::new(), hint: None, resumable: false };
@@ -453,6 +465,7 @@ impl fmt::Debug for BucketStore {
 }
 
 impl BucketAccess {
+    /// The name of an object that belongs to a blob. `kind` is the folder: `blobs` or `chains`.
     fn place(&self, kind: &str, digest: &Digest) -> Path {
         let hex = digest.hex();
         let prefix = &self.prefix;
@@ -468,12 +481,15 @@ impl BucketAccess {
         self.place("chains", digest)
     }
 
+    /// The folder with the copies of blobs that were deleted while they had readers.
     fn deleted(&self) -> Path {
         Path::from(format!("{}/deleted", self.prefix))
     }
 
-    /// The size of a blob. Reads one byte, because a gateway's answer to `HEAD` cannot be told from the service's.
+    /// The size of a blob. Reads one byte instead of sending `HEAD`, because only the body of a 404 response shows
+    /// whether it comes from the storage service or from a gateway.
     async fn size(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        // The empty blob has no first byte, so it is requested without a range.
         let range = (*digest != Digest::sha256(b"")).then(|| (0..1).into());
         let found = match self
             .bucket
@@ -485,12 +501,12 @@ impl BucketAccess {
         };
         let Some(found) = found else { return Ok(None) };
         let size = found.meta.size;
-        // The connection is reused only after the whole response.
+        // Read the body, because the connection is reused only after the whole response was read.
         found.bytes().await.map_err(failed)?;
         Ok(Some(size))
     }
 
-    /// If redirects are wanted, enables signed addresses and checks that the key can sign.
+    /// If redirects are wanted, enables signed URLs and checks that the key can sign.
     async fn redirect_if(&self, is_wanted: bool, signer: Arc<dyn Signer>) -> Result<(), StoreError> {
         if is_wanted {
             self.signer.get_or_init(|| signer);
@@ -501,7 +517,7 @@ impl BucketAccess {
         Ok(())
     }
 
-    /// An address at which anybody can read one blob for [`SIGNED_FOR`]; `None` without redirects.
+    /// A URL at which anybody can read one blob for [`SIGNED_FOR`]; `None` without redirects.
     async fn sign(&self, digest: &Digest) -> Result<Option<String>, StoreError> {
         let Some(signer) = self.signer.get() else { return Ok(None) };
         let url = signer.signed_url(Method::GET, &self.blob(digest), SIGNED_FOR).await.map_err(failed)?;
@@ -514,7 +530,9 @@ impl BucketAccess {
     }
 
     /// Writes and removes a test blob, to detect two mistakes at the start: a missing permission, and a `disk` that
-    /// uses the same bucket and prefix. In the second case, a moved blob would be copied onto itself and then deleted.
+    /// uses the same bucket and prefix.
+    ///
+    /// In the second case, a moved blob would be copied onto itself and then deleted.
     async fn write_test_blob(&self, node: &str) -> Result<(), StoreError> {
         // The content is the same at each start, so this also removes the test blob that a failed start has left.
         let bytes = Bytes::from(format!("a test of the bucket by {node}"));
@@ -531,8 +549,8 @@ impl BucketAccess {
         }
     }
 
-    /// Copies an object within the bucket. Azure may answer before it has copied everything, and stops when the original is
-    /// deleted.
+    /// Copies an object within the bucket, and waits until the copy is complete. Azure may answer before it has copied
+    /// everything, and stops copying when the original is deleted.
     async fn copy(&self, from: &Path, to: &Path, size: u64) -> Result<(), StoreError> {
         self.bucket.copy(from, to).await.map_err(failed)?;
         for _ in 0..COPY_POLLS_MAX {
@@ -622,7 +640,8 @@ impl BucketAccess {
         let Some(size) = self.size(digest).await? else { return Ok(None) };
         let list = if size > piece_bytes(size) { self.list(digest, size).await? } else { None };
         let mut opened = self.opened();
-        // A deletion must reach all readers, also those that opened the blob at the same time.
+        // Reuse the `Object` if another reader has opened the blob meanwhile, because a deletion must reach all readers
+        // through one `Object`.
         let object = opened.get(digest).and_then(Weak::upgrade).unwrap_or_else(|| {
             Arc::new(Object {
                 access: self.clone(),
@@ -642,7 +661,7 @@ impl BucketAccess {
         self.opened.lock()
     }
 
-    /// The chain list of a blob in the bucket. If it is missing, the blob is read and hashed once.
+    /// The chain list of a blob in the bucket. If the list is missing, the blob is read and hashed once.
     async fn list(&self, digest: &Digest, size: u64) -> Result<Option<ChainList>, StoreError> {
         if let Some(found) = existing(self.bucket.get(&self.chain(digest)).await)?
             && let Some(list) = decode_list(size, &found.bytes().await.map_err(failed)?)
@@ -682,7 +701,8 @@ impl BucketAccess {
         let place = self.blob(digest);
         let Some(size) = self.size(digest).await? else { return Ok(None) };
         let mut progress = RunningHashes::new(None);
-        // Read in ranges: a single throttled response would outlast time limits and could not be retried.
+        // Read in ranges: a single response that is read at `rate` would exceed the time limits, and could not be
+        // retried.
         for at in (0..size).step_by(SPAN_BYTES as usize) {
             let bytes = self.range(&place, at..size.min(at + SPAN_BYTES)).await?;
             let part = bytes.clone();
@@ -781,8 +801,8 @@ fn decode_list(size: u64, bytes: &[u8]) -> Option<ChainList> {
     list.id().bytes().eq(id.iter().copied()).then_some(list)
 }
 
-/// The result of a `GET`; `None` only if the service itself says that the object does not exist. The 404 of a gateway, or
-/// of a bucket that is away, is an error.
+/// The result of a `GET`; `None` only if the service itself says that the object does not exist. A 404 from a gateway,
+/// or for a missing bucket, is an error.
 fn existing<T>(result: object_store::Result<T>) -> Result<Option<T>, StoreError> {
     let is_from_service =
         |text: String| !text.contains("404 Not Found") || ABSENT.iter().any(|code| text.contains(code));
@@ -792,18 +812,20 @@ fn existing<T>(result: object_store::Result<T>) -> Result<Option<T>, StoreError>
     }
 }
 
+/// Converts an error of the `object_store` library.
 fn failed(error: object_store::Error) -> StoreError {
-    // Only the innermost error names a refused connection or an unknown certificate.
+    // Append the root cause, because only the innermost error names a refused connection or an unknown certificate.
     let text = format!("the bucket: {error}");
     let cause = dockless_http::root_cause(&error).to_string();
     StoreError::Io(if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
-/// The error for reads that are wrong in different ways. The object itself may be intact.
+/// The error for two reads that returned different wrong bytes. The object itself may be intact.
 fn inconsistent_reads(digest: &Digest) -> StoreError {
     StoreError::Io(format!("the bucket: two reads of {digest} gave different bytes"))
 }
 
+/// Converts an error of the ledger.
 fn of_ledger(error: LedgerError) -> StoreError {
     match error {
         LedgerError::Full => StoreError::DiskFull,
@@ -815,7 +837,8 @@ fn of_ledger(error: LedgerError) -> StoreError {
 #[async_trait]
 impl BlobStore for BucketStore {
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError> {
-        // Try the shared prefix first. That saves a request to the prefix that this member used to have for itself.
+        // Try the shared prefix first. `disk` may be the store of this member's former prefix, and asking that store
+        // would cost a request.
         if self.sharing(digest) == Sharing::Stored
             && let Some(object) = self.find(digest).await?
         {
@@ -854,7 +877,8 @@ impl BlobStore for BucketStore {
         let folder = owned.and(folder)?;
         let mut blobs = disk.list_buckets(first).await?;
         for (digest, objects) in folder {
-            // In a shared prefix, only the generation in the ledger counts. Otherwise only a name without one does.
+            // In a shared prefix, only the generation in the ledger counts. In any other prefix, only an object without
+            // a generation counts.
             let generation = match &self.shared {
                 Some(shared) => shared.generation(&digest)?,
                 None => None,
@@ -975,8 +999,8 @@ impl BlobStore for BucketStore {
         }
         let owned = OwnerCheck::new();
         let deleting = digests.iter().cloned().map(|digest| self.delete_one(digest, &owned));
-        // Await all deletions, even after an error: a request that outlives its lock could delete a blob that is pushed
-        // again.
+        // Await all deletions, even after an error. A cancelled deletion would release its lock while its request is
+        // still in flight, and that request could delete a blob that was pushed again meanwhile.
         let deleted: Vec<_> = stream::iter(deleting).buffer_unordered(DELETED_AT_ONCE).collect().await;
         let freed = deleted.into_iter().sum::<Result<u64, StoreError>>()?;
         if owned.get() == Some(&Ok(())) {

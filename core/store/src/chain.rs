@@ -1,9 +1,11 @@
 //! Chain lists: SHA-256 mid-states that verify every piece of a blob against the blob's own digest.
 //!
-//! A blob of `size` bytes is cut into pieces of `p` = [`piece_bytes`]`(size)` bytes, the last one shorter. `s_0` is
-//! the initial value of SHA-256 (FIPS 180-4, section 5.3.3) and `s_{i+1}` the chaining value after the compression
-//! function ran over piece `i` from `s_i`; the last piece, padded, gives the digest. The list is `s_1 .. s_{n-1}`,
-//! 32 bytes each, big-endian words as in the digest. A blob of fewer than two pieces has none.
+//! A blob of `size` bytes is cut into `n` pieces of [`piece_bytes`]`(size)` bytes; the last piece may be shorter. `s_0`
+//! is the initial value of SHA-256 (FIPS 180-4, section 5.3.3). Hashing piece `i` from the state `s_i` gives the
+//! mid-state (chaining value) `s_{i+1}`. Hashing the last piece, with padding, gives the digest.
+//!
+//! The chain list is `s_1 .. s_{n-1}`. Each state has 32 bytes, in big-endian words as in the digest. A blob of fewer
+//! than two pieces has no list.
 
 pub(crate) mod recorder;
 #[cfg(test)]
@@ -11,13 +13,14 @@ mod tests;
 
 use dockless_oci::digest::{Digest, Sha256State};
 
-/// The minimum length of a piece: with shorter ones, the calls would cost more than the bytes.
+/// The minimum length of a piece. With shorter pieces, the overhead for each piece would outweigh the work on its
+/// bytes.
 pub const PIECE_BYTES_MIN: u64 = 256 * 1024;
 
 /// The maximum length of a piece, which limits what must be hashed before its first byte can be sent.
 pub const PIECE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// The number of pieces of a blob within these limits.
+/// The number of pieces to aim for, as far as the minimum and maximum length of a piece allow.
 const PIECES: u64 = 128;
 
 /// Bytes of one mid-state.
@@ -26,7 +29,7 @@ pub(crate) const STATE_BYTES: usize = 32;
 /// The length of all pieces but the last in a blob of `size` bytes: a power of two that grows with `size`.
 #[must_use]
 pub fn piece_bytes(size: u64) -> u64 {
-    // Above the largest piece the power of two would overflow for sizes near 2^64; the bound is the same.
+    // Apply the maximum before rounding up too, so that the power of two cannot overflow. The result is the same.
     (size / PIECES).min(PIECE_BYTES_MAX).next_power_of_two().clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
 }
 
@@ -53,7 +56,7 @@ impl ChainList {
         (pieces >= 2 && states.len() as u64 == pieces - 1).then_some(Self { size, states })
     }
 
-    /// A list that may lack states at its end, as long as the blob is being hashed.
+    /// The list of a blob that is still being hashed. The last states may be missing.
     #[must_use]
     pub fn partial(size: u64, states: Vec<[u8; STATE_BYTES]>) -> Self {
         Self { size, states }
@@ -95,7 +98,7 @@ impl ChainList {
         hash.finish()
     }
 
-    /// Whether these are the bytes of piece `index`, if this is the list of the blob of `digest`.
+    /// Whether `bytes` is piece `index` of the blob with `digest`, assuming that this list belongs to that blob.
     #[must_use]
     pub fn accepts(&self, digest: &Digest, index: usize, bytes: &[u8]) -> bool {
         let length = usize::try_from(piece_length(self.size, index)).unwrap_or(usize::MAX);
@@ -117,8 +120,8 @@ impl ChainList {
         }
     }
 
-    /// Whether `after`, the state of the hash after piece `index`, matches the next state of this list, or the blob's
-    /// digest for the last piece.
+    /// Whether `after` is the expected state of the hash after piece `index`. It is compared with the next state of
+    /// this list or, for the last piece, with `digest`.
     pub(crate) fn matches_state_after(&self, index: usize, after: &Sha256State, digest: &Digest) -> bool {
         match self.states.get(index) {
             Some(state) => after.chaining_value().as_ref() == Some(state),

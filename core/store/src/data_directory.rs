@@ -26,6 +26,9 @@
 //! admin.sock   the socket of the admin API
 //! admin.path   the path of that socket, if it is elsewhere
 //! ```
+//!
+//! The ledger is the metadata database. The swarm is the peer-to-peer group of nodes that this node belongs to. Engines
+//! are container engines, such as Docker. In the code, the file `format` is called the stamp.
 
 #[cfg(test)]
 mod tests;
@@ -143,13 +146,13 @@ impl DataDirectory {
         self.path.join("keys")
     }
 
-    /// The directory of the swarm.
+    /// The directory of the node's swarm membership.
     #[must_use]
     pub fn swarm(&self) -> PathBuf {
         self.path.join("swarm")
     }
 
-    /// The directory of the cluster.
+    /// The directory of the cluster's Raft log.
     #[must_use]
     pub fn raft(&self) -> PathBuf {
         self.path.join("raft")
@@ -188,7 +191,7 @@ impl DataDirectory {
         }
     }
 
-    /// The release that has created a data directory; `None` before 0.2.0. Blocks.
+    /// The release that has created a data directory; `None` if that release was older than 0.2.0. Blocks.
     #[must_use]
     pub fn created_by(disk: &dyn Disk, data: &Path) -> Option<String> {
         let stamp = read_file(disk, &data.join("format"), STAMP_BYTES_MAX).ok()?;

@@ -8,19 +8,19 @@ use dockless_runtime::TaskLost;
 /// Errors of the blob store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The upload does not exist, or no longer.
+    /// The upload never existed, or no longer exists.
     #[error("no such upload")]
     UploadUnknown,
     /// A later append, seal or cancel has replaced this writer.
     #[error("another request has taken over this upload")]
     Fenced,
-    /// The upload has another length than the caller expected.
+    /// The upload does not have the length that the caller expected.
     #[error("the upload holds {held} bytes")]
     OffsetMismatch {
         /// Its length in bytes, where the next append must begin.
         held: u64,
     },
-    /// The bytes have another digest.
+    /// The bytes do not have the expected digest.
     #[error("the bytes have the digest {computed}")]
     DigestMismatch {
         /// The digest of the bytes, with the requested algorithm.
@@ -32,7 +32,7 @@ pub enum StoreError {
         /// The maximum size in bytes.
         limit: u64,
     },
-    /// The user of the store, such as a quota, refused more bytes. The text is for the client.
+    /// A check outside the store, such as a quota, refused further bytes. The text is for the client.
     #[error("{0}")]
     Refused(String),
     /// There are too many unfinished uploads.
@@ -44,11 +44,11 @@ pub enum StoreError {
     /// The file of this blob is damaged. It is no longer served.
     #[error("the blob {0} is damaged")]
     Damaged(Digest),
-    /// The upload was not sealed before it was published.
+    /// The upload was not sealed (verified and made durable) before the attempt to publish it.
     #[error("the upload is not sealed with this digest")]
     NotSealed,
-    /// The cluster cannot agree on a change of its shared bucket now, or the prefix belongs to another registry. The
-    /// text is for the client.
+    /// The cluster cannot currently agree on a change to its shared bucket, or the configured prefix in the bucket
+    /// belongs to another registry. The text is for the client.
     #[error("{0}")]
     Unavailable(String),
     /// The disk failed, or the node is stopping. The text is for the log.

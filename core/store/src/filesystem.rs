@@ -1,4 +1,8 @@
-//! The default driver: blobs in files.
+//! The default storage driver, which keeps each blob in a file.
+//!
+//! An upload is first sealed (verified and made durable), and then published as a blob. Each unfinished upload has a
+//! `Session`, whose `Work` holds its files and its running hash. A new writer fences the earlier writers of an upload,
+//! which makes their next call fail.
 
 pub(crate) mod blobs;
 mod context;
@@ -59,7 +63,7 @@ pub struct FilesystemStore {
 struct Sessions(Mutex<BTreeMap<UploadId, Arc<Session>>>);
 
 impl FilesystemStore {
-    /// Opens or creates a store. Uploads of earlier runs are listed; their data is checked when they are used.
+    /// Opens or creates a store. Finds the uploads of earlier runs, but checks their data only when they are used.
     ///
     /// # Errors
     /// [`StoreError::Io`], [`StoreError::DiskFull`].
@@ -71,7 +75,8 @@ impl FilesystemStore {
         Self::open_at(runtime, directory, settings, Pace::default()).await
     }
 
-    /// Like [`FilesystemStore::open`], with another [`Pace`].
+    /// Like [`FilesystemStore::open`], with a custom [`Pace`], which sets how often the progress of an upload is
+    /// recorded.
     pub(super) async fn open_at(
         runtime: Runtime,
         directory: PathBuf,
@@ -101,10 +106,11 @@ impl FilesystemStore {
         let mut work = Work::new(RunningHashes::new(status.hint), Marks::new(), Vec::new());
         work.resumable = resumable;
         let session = Arc::new(Session::live(status, work));
-        // Inserted before its files exist, so that concurrent calls cannot exceed the limit.
+        // Insert the session before its files exist, so that concurrent calls cannot exceed the limit.
         self.sessions.insert(&session, self.context.settings.uploads_max)?;
         let sessions = self.sessions.clone();
         let begun = self.with_work("begin an upload", &session, move |context, live_status, work| {
+            // Allocating 0 bytes only checks that the disk is not full.
             let begun = context.try_allocate(0).and_then(|_| work.begin(context, live_status));
             if begun.is_err() {
                 sessions.remove(live_status.id());
@@ -116,7 +122,8 @@ impl FilesystemStore {
         begun.await.map(|()| id)
     }
 
-    /// Runs `job` with the files of an upload after the jobs before it.
+    /// Runs `job` on a blocking thread, with the files of an upload. The jobs of one upload run one at a time, in
+    /// order.
     async fn with_work<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -207,6 +214,7 @@ impl BlobStore for FilesystemStore {
     async fn upload(&self, id: &UploadId) -> Result<UploadStatus, StoreError> {
         let session = self.sessions.get(id)?;
         if !session.live_status.is_checked() {
+            // The upload is from an earlier run. An empty job loads it and checks its data, which corrects the offset.
             self.with_work("look at an upload", &session, |_, _, _| Ok(())).await?;
         }
         Ok(session.live_status.status())
@@ -219,6 +227,7 @@ impl BlobStore for FilesystemStore {
     async fn append(&self, id: &UploadId, at: Option<u64>) -> Result<Box<dyn UploadWriter>, StoreError> {
         let session = self.sessions.get(id)?;
         let generation = session.live_status.fence();
+        // Appending undoes a seal. An upload from an earlier run must be checked first, which needs a blocking thread.
         if session.live_status.is_checked() {
             let mut stage = session.lock().await;
             session.work(&self.context, &mut stage)?.unseal();
@@ -259,6 +268,7 @@ impl BlobStore for FilesystemStore {
     }
 
     async fn open_upload(&self, id: &UploadId) -> Result<Option<Arc<dyn BlobRead>>, StoreError> {
+        // Fail if the upload is unknown.
         self.sessions.get(id)?;
         let runtime = self.context.runtime.clone();
         let disk = runtime.disk.clone();

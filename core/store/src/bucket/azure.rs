@@ -1,5 +1,5 @@
-//! Signs addresses for Azure without a start time. The addresses that `object_store` signs start at the node's time, so
-//! Azure refuses them if the node's clock is ahead.
+//! Signs URLs for Azure without a start time. A URL that `object_store` signs becomes valid at the node's current time,
+//! so Azure refuses it if the node's clock is ahead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use object_store::CredentialProvider;
 use object_store::path::Path;
 use object_store::signer::{Method, Signer, Url};
 
-/// Signs the addresses of `library` again, as a service SAS without a start.
+/// Takes the URL that `library` has signed, and replaces its signature with a service SAS (shared access signature)
+/// that has no start time.
 #[derive(Debug)]
 pub(super) struct AzureSigner {
     pub(super) library: Arc<dyn Signer>,
@@ -35,7 +36,8 @@ impl Signer for AzureSigner {
             (name, value.unwrap_or_default())
         });
         let [permissions, end, version, resource] = fields.each_ref().map(|(_, value)| value);
-        // The string to sign has sixteen lines in versions since 2020-12-06. The second line, the start, stays empty.
+        // The string to sign has sixteen lines in versions since 2020-12-06. The second line, the start time, stays
+        // empty.
         let container = &self.container;
         let text =
             format!("{permissions}\n\n{end}\n{container}/{path}\n\n\n\n{version}\n{resource}\n\n\n\n\n\n\n");

@@ -27,10 +27,11 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// How long one attempt to connect may take.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// The longest pause between retries, and so the longest delay after an outage has ended.
+/// The longest pause between retries, which is also the longest time that a request keeps waiting after an outage has
+/// ended.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(3);
 
-/// The variables by which EC2, ECS and EKS name the service that has the keys of a role.
+/// The environment variables with which EC2, ECS and EKS locate the service that provides the keys of an IAM role.
 const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 4] = [
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", AmazonS3ConfigKey::MetadataEndpoint),
     ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", AmazonS3ConfigKey::ContainerCredentialsRelativeUri),
@@ -49,6 +50,7 @@ pub(super) struct Connector {
     network: Network,
     amazon: Arc<Renewable<AwsCredential>>,
     azure: Arc<Renewable<AzureCredential>>,
+    /// The Azure account key in Base64, for signing URLs.
     azure_key: Arc<Renewable<String>>,
 }
 
@@ -82,18 +84,20 @@ impl Connector {
         Ok(())
     }
 
-    /// The signer of addresses for the bucket of `client`.
+    /// The signer of URLs for the bucket of `client`.
     pub(super) fn signer(&self, client: Arc<dyn Client>) -> Arc<dyn Signer> {
         let Service::Azure { account, .. } = &self.settings.service else { return client };
         let container = format!("/blob/{account}/{}", self.settings.bucket);
         Arc::new(AzureSigner { library: client, container, key: self.azure_key.clone() })
     }
 
-    /// Builds a client that retries for `retry_timeout`. Credentials are always set explicitly: without any, the
-    /// library would ask the metadata service of the machine, which only [`S3Login::Machine`] allows.
+    /// Builds a client that retries for `retry_timeout`. Credentials are always set explicitly.
+    ///
+    /// Without credentials, the library would ask the metadata service of the machine. That is allowed only with
+    /// [`S3Login::Machine`].
     pub(super) fn connect(&self, retry_timeout: Duration) -> Result<Arc<dyn Client>, StoreError> {
         let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
-        // Allow so many retries that the timeout is always reached first.
+        // Set the retry limit high enough that the timeout is always reached first.
         let max_retries = retry_timeout.div_duration_f64(backoff.init_backoff) as usize;
         let retry = RetryConfig { backoff, max_retries, retry_timeout };
         let BucketSettings { service, endpoint, bucket, .. } = &self.settings;
@@ -161,6 +165,7 @@ fn machine_role(
 ) -> Result<AwsCredentialProvider, StoreError> {
     let builder = dockless_http::direct_client(None).map_err(|error| StoreError::Io(error.to_string()))?;
     let direct = builder.timeout(CONNECT_MAX).build().map_err(|error| StoreError::Io(error.to_string()))?;
+    // This client is built only to obtain its credential provider, so the bucket name does not matter.
     let mut client = AmazonS3Builder::new()
         .with_bucket_name("unused")
         .with_http_connector(Http(HttpClient::new(direct)))
@@ -185,7 +190,7 @@ impl Network {
         }
         let options = dockless_http::ClientOptions { ca: settings.ca.as_deref(), ..Default::default() };
         let builder = dockless_http::client(options).map_err(|error| StoreError::Io(error.to_string()))?;
-        // Parallel reads need connections of their own.
+        // Use HTTP/1, so that each parallel read gets its own connection.
         let client = builder.http1_only().connect_timeout(CONNECT_MAX).read_timeout(SILENCE_MAX).build();
         Ok(Self::Real(HttpClient::new(client.map_err(|error| StoreError::Io(error.to_string()))?)))
     }

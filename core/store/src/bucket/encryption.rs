@@ -1,8 +1,8 @@
 //! Encrypts the metadata snapshots that are saved in a bucket.
 //!
 //! A snapshot is a random salt, followed by chunks that are each sealed with AES-256-GCM. The key is derived from the
-//! operator's secret and the salt by HKDF-SHA256. The nonce is the number of the chunk and whether it is the last, so
-//! chunks cannot be reordered or cut off.
+//! operator's secret and the salt by HKDF-SHA256. The nonce consists of the number of the chunk and a flag for the last
+//! chunk, so chunks cannot be reordered or cut off unnoticed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::error::StoreError;
 pub(super) const SALT_BYTES: u64 = 32;
 const CHUNK_BYTES: u64 = 64 << 10;
 const TAG_BYTES: u64 = 16;
+/// The size of an encrypted chunk, including its authentication tag.
 pub(super) const SEALED_BYTES: u64 = CHUNK_BYTES + TAG_BYTES;
 
 /// The secret with which snapshots are encrypted.
@@ -49,7 +50,8 @@ impl MetadataKey {
         Cipher { key: LessSafeKey::new(UnboundKey::from(key)), chunks }
     }
 
-    /// The encrypted form of `plain`, which is not empty. It is computed as it is read.
+    /// The encrypted form of `plain`, which must not be empty. The chunks are encrypted on demand, as the result is
+    /// read.
     pub(super) fn encrypt(&self, entropy: &dyn Entropy, plain: Blob) -> Blob {
         let mut salt = vec![0; SALT_BYTES as usize];
         entropy.fill(&mut salt);
@@ -72,7 +74,8 @@ impl Cipher {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    /// Decrypts the whole chunks at `offset` of the snapshot; `None` if the key is wrong or a byte was changed.
+    /// Decrypts `sealed`, which consists of complete chunks and begins at `offset` in the snapshot. Returns `None` if
+    /// the key is wrong or a byte was changed.
     pub(super) fn decrypt(&self, offset: u64, sealed: &[u8]) -> Option<Vec<u8>> {
         let mut plain = Vec::with_capacity(sealed.len());
         for (sealed, number) in
@@ -87,6 +90,7 @@ impl Cipher {
     }
 }
 
+/// Reads as an encrypted snapshot: first the salt, then the sealed chunks of `plain`.
 struct Encrypting {
     cipher: Cipher,
     salt: Bytes,

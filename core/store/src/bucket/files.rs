@@ -12,7 +12,7 @@ use super::client::Connector;
 use super::{BucketSettings, RETRIED_AT_START, existing, failed};
 use crate::error::StoreError;
 
-/// The objects below a prefix, by names with slashes. Nothing is verified.
+/// The objects below a prefix, addressed by relative paths like files. Nothing is verified.
 pub struct BucketFiles {
     bucket: Arc<dyn ObjectStore>,
     prefix: String,
@@ -44,7 +44,8 @@ impl BucketFiles {
     pub async fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
         let place = self.place(name);
         match self.bucket.head(&place).await {
-            // Only the body of a response tells a missing object from the 404 of a gateway.
+            // Repeat the request with `GET`, because only the body of a 404 response shows whether the object is
+            // missing or a gateway has answered.
             Err(object_store::Error::NotFound { .. }) => {
                 Ok(existing(self.bucket.get(&place).await)?.map(|object| object.meta.size))
             }
@@ -55,13 +56,13 @@ impl BucketFiles {
     /// When an object was written, in milliseconds since 1970.
     ///
     /// # Errors
-    /// [`StoreError::Io`], also if it does not exist.
+    /// [`StoreError::Io`], including when the object does not exist.
     pub async fn modified_ms(&self, name: &str) -> Result<u64, StoreError> {
         let object = self.bucket.head(&self.place(name)).await.map_err(failed)?;
         Ok(u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0))
     }
 
-    /// Deletes all objects in a folder; returns their bytes.
+    /// Deletes all objects in a folder; returns their total size in bytes.
     pub async fn remove_folder(&self, folder: &str) -> Result<u64, StoreError> {
         let objects: Vec<_> =
             self.bucket.list(Some(&self.place(folder))).try_collect().await.map_err(failed)?;

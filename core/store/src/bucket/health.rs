@@ -1,5 +1,8 @@
-//! Finds out whether the bucket can be used, also while no client needs it, and spares requests the wait
-//! during an outage.
+//! Checks whether the bucket can be used, even while no client needs it. During an outage, requests fail at once
+//! instead of waiting for the bucket.
+//!
+//! A registry keeps its objects below a prefix of the bucket. It claims the prefix with a marker object, so that no
+//! other registry changes them.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,7 +30,7 @@ pub enum BucketFault {
     /// The prefix belongs to another registry, but its blobs can be read.
     #[error("{0}")]
     Foreign(String),
-    /// The prefix is not the one with the blobs of this registry.
+    /// The prefix does not contain the blobs of this registry.
     #[error("{0}")]
     WrongPrefix(String),
 }
@@ -36,7 +39,7 @@ pub enum BucketFault {
 #[derive(Default)]
 pub(super) struct Outage {
     is_on: watch::Sender<bool>,
-    /// The id of the node, if it has started during an outage and has yet to take its prefix.
+    /// Holds the id of the node if the node started during an outage and has not claimed its prefix yet.
     unprepared: Mutex<Option<String>>,
 }
 
@@ -53,7 +56,7 @@ impl Outage {
         if *self.is_on.borrow() { Err(outage()) } else { Ok(()) }
     }
 
-    /// Runs a read unless there is an outage, and until one begins.
+    /// Runs `read`, but fails as soon as there is an outage.
     pub(super) async fn interrupt<T>(
         &self,
         read: impl Future<Output = Result<T, StoreError>>,
@@ -68,7 +71,9 @@ impl Outage {
 }
 
 impl BucketStore {
-    /// Claims the prefix. If the bucket `is_known` to have worked but does not answer `probe`, the store starts in an
+    /// Claims the prefix. `probe` is the client for the first request.
+    ///
+    /// `is_known` means that the bucket has worked before. If such a bucket does not answer, the store starts in an
     /// outage, and [`BucketStore::check`] claims the prefix later.
     pub(super) async fn start(
         &self,
@@ -76,9 +81,11 @@ impl BucketStore {
         node: &str,
         is_known: bool,
     ) -> Result<(), StoreError> {
+        // List a small folder, only to see whether the bucket answers.
         let mut listed = probe.list(Some(&self.access.deleted()));
         let answer = async { listed.try_next().await.map_err(failed) };
-        // A bucket that is being left must answer now, because it gets no periodic check later.
+        // A new bucket must answer now. So must a bucket that the node is moving its blobs out of (`leaving`), because
+        // that bucket gets no periodic check later.
         if !is_known || self.leaving {
             answer.await?;
             return self.prepare(node).await;
@@ -104,6 +111,7 @@ impl BucketStore {
         self.outage.check().is_err()
     }
 
+    /// Claims the prefix for `node`, and tests that blobs can be written.
     async fn prepare(&self, node: &str) -> Result<(), StoreError> {
         let access = &self.access;
         if self.shared.is_none() {
@@ -120,7 +128,8 @@ impl BucketStore {
         }
         let Some(shared) = &self.shared else { return access.check_owner().await };
         match shared.start(self.leaving).await {
-            // Start despite the full disk, so that the node can make room. It keeps its current id.
+            // Start despite the full disk, so that the node can make room. The registry keeps the id under which it
+            // currently owns the prefix.
             Err(StoreError::DiskFull) => Ok(()),
             started => started,
         }
@@ -128,8 +137,8 @@ impl BucketStore {
 
     /// Checks that the bucket answers and that this registry owns the prefix.
     ///
-    /// Also answers a pending recovery probe with `name`, the name of this machine. After a blob could not be stored,
-    /// it writes a test object too.
+    /// If a recovery is asking whether a node still runs on the prefix, answers with `name`, the name of this machine.
+    /// If storing a blob has failed, also writes a test object.
     pub fn check<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BucketFault>> {
         Box::pin(async move {
             let checks = async {

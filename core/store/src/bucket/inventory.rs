@@ -1,4 +1,8 @@
 //! Finds out which blobs a bucket has by listing it, which takes one request for a thousand blobs.
+//!
+//! The blobs of a node are below a prefix in the bucket. If the members of a cluster share a prefix, each object name
+//! ends in a random number, the generation. The ledger (the metadata database) records the current generation of a
+//! blob.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,14 +20,15 @@ use super::shared::{is_foreign, parse_name};
 use super::{BucketSettings, RETRIED_AT_START, RETRIED_MAX, failed, read_text};
 use crate::error::StoreError;
 
-/// An object of a blob.
+/// An object in the bucket that holds a blob.
 pub(super) struct Listed {
     /// Set in a shared prefix.
     pub(super) generation: Option<u64>,
     pub(super) size: u64,
 }
 
-/// The blobs whose digests begin with the same byte: 15 MB of memory with 30 million blobs in the bucket.
+/// The blobs whose digests begin with the same byte. One folder takes 15 MB of memory if the bucket has 30 million
+/// blobs.
 pub(super) type Folder = HashMap<Digest, Vec<Listed>>;
 
 pub(super) async fn list_folder(
@@ -57,7 +62,8 @@ pub struct Inventory {
 struct Prefix {
     bucket: Arc<dyn ObjectStore>,
     path: Path,
-    /// The text of its object `owner`; empty if there is none.
+    /// The text of the object `PREFIX/owner`, which identifies the owner of the prefix. Empty if there is no such
+    /// object.
     marker: String,
     is_shared: bool,
     /// Whether new blobs are kept here.
@@ -79,8 +85,8 @@ impl Inventory {
             for (path, is_shared) in shared.chain([(&settings.prefix, false)]) {
                 let path = Path::from(path.as_str());
                 let marker = match read_text(&*probe, &marker_in(&path)).await {
-                    // The key may be limited to the shared prefix. Blobs in the node's own prefix then count as
-                    // missing.
+                    // Skip the node's own prefix, because the credentials may be limited to the shared prefix. Blobs in
+                    // the skipped prefix count as missing.
                     Err(error) if is_refusal(&error) && !is_shared && settings.shared_prefix.is_some() => {
                         continue;
                     }
@@ -94,7 +100,8 @@ impl Inventory {
         Ok(Self { prefixes, listed: None, folder: Folder::new() })
     }
 
-    /// Leaves out the prefixes of other nodes. `node` is the id of the data directory, and `view` its ledger.
+    /// Leaves out the prefixes of other nodes. `node` is the id of the data directory, and `view` shows the node's
+    /// ledger. `is_member` says whether the node belongs to a cluster.
     ///
     /// # Errors
     /// [`StoreError::Unavailable`]: the prefix for new blobs belongs to another registry.
@@ -120,8 +127,8 @@ impl Inventory {
         Ok(())
     }
 
-    /// The size of a blob, if a bucket has it. In a shared prefix, only `generation` counts. Blobs must be asked for in
-    /// the order of their digests, or folders are listed again.
+    /// The size of a blob, if a bucket has it. In a shared prefix, only `generation` counts. Call this in the order of
+    /// the digests, because only the most recently listed folder is cached.
     pub async fn size(
         &mut self,
         digest: &Digest,

@@ -1,5 +1,8 @@
 //! Saves snapshots of the ledger (the metadata database) in the bucket, so that a registry that has lost its disks can
 //! be recovered.
+//!
+//! The snapshots are stored below the same prefix of the bucket as the blobs. Only the registry that owns the prefix
+//! writes there. The index of a snapshot is its position in the ledger's log of commands.
 
 use std::collections::BTreeSet;
 use std::path::Path as FilePath;
@@ -21,9 +24,9 @@ use crate::blob::Blob;
 use crate::error::StoreError;
 use crate::filesystem::UploadReader;
 
-/// Retention: the `NEWEST_KEPT` newest snapshots are kept, and the last snapshot of each of `DAYS_KEPT` days, in case
-/// the newest contain a mistake.
+/// The number of newest snapshots that are always kept.
 const NEWEST_KEPT: usize = 3;
+/// The last snapshot of each day is kept too, for this many days, in case the newest snapshots contain a mistake.
 const DAYS_KEPT: usize = 7;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -40,16 +43,17 @@ pub struct SnapshotOptions {
     pub rows: RowEdits,
 }
 
-/// A snapshot in the bucket, named `NUMBER-TIME-WRITER-INDEX.jsonl.zst`, and possibly [`ENCRYPTED`].
+/// A snapshot in the bucket, named `NUMBER-TIME-WRITER-INDEX.jsonl.zst`, followed by [`ENCRYPTED`] if it is encrypted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Saved {
-    /// Counts up with each snapshot and orders them. Time and index cannot: clocks differ, and a restored ledger
-    /// repeats indexes.
+    /// A sequence number, which orders the snapshots. The time and the index cannot order them, because clocks differ
+    /// and a restored ledger repeats indexes.
     number: u64,
     /// The index of the last ledger command in the snapshot.
     pub(super) index: u64,
     pub(super) time_ms: u64,
-    /// The id under which the prefix was owned. Two snapshots have the same writer only if they come from the same log.
+    /// The id under which the writing registry owned the prefix. Two snapshots have the same writer only if they come
+    /// from the same log.
     writer: String,
     pub(super) size: u64,
     pub(super) place: Path,
@@ -96,12 +100,12 @@ fn expired(saved: Vec<Saved>) -> Vec<Saved> {
 impl BucketStore {
     /// Saves a snapshot of `ledger` into the bucket, and deletes old snapshots.
     ///
-    /// The snapshot is first written into the directory `scratch`, which is then removed. A state that the bucket
-    /// already has is saved again only if the `options` `are_new`. Returns the index of the last command that was
-    /// considered.
+    /// The snapshot is first written into the directory `scratch`, which is then removed. `are_new` says that the
+    /// `options` may have changed since the last snapshot. Only then is a state saved again that the bucket already
+    /// has. Returns the index of the last command that was considered.
     ///
     /// # Errors
-    /// [`StoreError::DiskFull`], [`StoreError::Io`]: also if the prefix belongs to another registry.
+    /// [`StoreError::DiskFull`], [`StoreError::Io`]. Also fails if the prefix belongs to another registry.
     pub fn save_metadata<'a>(
         &'a self,
         ledger: &'a dyn Ledger,
@@ -116,15 +120,19 @@ impl BucketStore {
             let view = ledger.view().map_err(of_ledger)?.for_job(job);
             let index = view.index();
             let is_empty = view.repositories(None, 1).map_err(of_ledger)?.is_empty();
-            // An empty node may be about to join a cluster, and must not claim the prefix.
+            // Save nothing in a bucket that the node is moving out of. Do not save the first snapshot of an empty node
+            // either: that would claim the prefix, and the node may be about to join a cluster.
             if self.leaving || (is_empty && saved.is_empty()) {
                 return Ok(index);
             }
             let writer = self.writer().await?;
             let newest = saved.last().cloned();
             let is_needless = match &newest {
+                // The newest snapshot comes from this log. With new options, it suffices only if it is ahead of
+                // `index`.
                 Some(newest) if newest.writer == writer => newest.index >= index + u64::from(are_new),
-                // A node that was started on a new disk must not hide the snapshots of the lost one.
+                // Skip an empty ledger: a node that was started on a new disk must not hide the snapshots of the lost
+                // disk.
                 _ => is_empty,
             };
             if is_needless {
@@ -149,7 +157,7 @@ impl BucketStore {
             let write = move || -> Result<_, StoreError> {
                 let written = snapshot::write_edited(&disk, &scratch, time_ms, &view, &rows);
                 let file = disk.open(&snapshot::path_of(&scratch, index), OpenMode::Read);
-                // The open file stays readable, and a crash from here on leaves nothing.
+                // Remove the directory now, so that a later crash leaves nothing behind. The open file stays readable.
                 remove_tree(&*disk, &scratch)?;
                 written.map_err(|error| StoreError::Io(error.to_string()))?;
                 let file = file?;

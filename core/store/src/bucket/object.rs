@@ -1,4 +1,7 @@
 //! An open blob of a bucket: fetched in pieces, each verified before any of its bytes is returned.
+//!
+//! The chain list of a blob holds the SHA-256 state between each two pieces, so that every piece can be verified by
+//! itself.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +14,7 @@ use super::{BucketAccess, inconsistent_reads};
 use crate::chain::{ChainList, piece_bytes};
 use crate::error::StoreError;
 
-/// Consecutive pieces of a blob; `None` for a damaged one.
+/// Consecutive pieces of a blob; `None` stands for a damaged piece.
 pub(super) type Pieces = Arc<[Option<Bytes>]>;
 
 /// What all readers of a blob share.
@@ -19,15 +22,15 @@ pub(super) struct Object {
     pub(super) access: Arc<BucketAccess>,
     pub(super) digest: Digest,
     pub(super) size: u64,
-    /// `None` for a blob of one piece, whose digest verifies it.
+    /// `None` if the blob has only one piece, because the digest verifies that piece.
     pub(super) list: Option<ChainList>,
-    /// The copy for the last readers, once the blob is deleted.
+    /// Set if the blob is deleted while it has readers: the name of a temporary copy, from which they continue to read.
     pub(super) copy: OnceLock<Path>,
 }
 
 impl Object {
     /// Fetches whole pieces with one request. A piece counts as damaged only if a second response has the same bytes,
-    /// because the service or a proxy may have changed one.
+    /// because the service or a proxy may have corrupted the first response.
     pub(super) async fn fetch(self: Arc<Self>, range: Range<u64>) -> Result<Pieces, StoreError> {
         let (first_bytes, first) = self.fetch_once(range.clone()).await?;
         if first.iter().all(Option::is_some) {
@@ -84,7 +87,7 @@ impl Drop for Object {
         let Some(place) = self.copy.take() else { return };
         let access = self.access.clone();
         self.access.runtime.spawn("remove a deleted blob", async move {
-            // If this fails, the next start removes it.
+            // If this fails, the node removes the copy at its next start.
             if let Err(error) = access.remove(&place).await {
                 tracing::debug!(%error, "cannot remove a deleted blob from the bucket yet");
             }

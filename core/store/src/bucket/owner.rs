@@ -9,15 +9,17 @@ use object_store::path::Path;
 use super::{BucketAccess, BucketStore, failed};
 use crate::error::StoreError;
 
-/// The last word of the marker of a node that has saved everything and stopped.
+/// A node appends this word to its marker when it has saved everything and stopped.
 pub(super) const STOPPED: &str = "stopped";
 
 /// A node's claim to a prefix.
 pub(super) struct Owner {
     /// The id of the data directory.
     node: String,
-    /// The marker, `NODE RUN`. The run is new at each start, which tells copies of one data directory apart. `None` for
-    /// a bucket that is only emptied.
+    /// The text of the marker, `NODE RUN`. `RUN` is a random id that is new at each start, so that copies of one data
+    /// directory write different markers.
+    ///
+    /// `None` if the node only moves its blobs out of this bucket (`leaving`).
     marker: Option<String>,
 }
 
@@ -37,15 +39,17 @@ pub(super) fn marker_in(prefix: &Path) -> Path {
     Path::from(format!("{prefix}/owner"))
 }
 
-/// The error for a prefix of another registry. Clients and commands show its text, and the log has it too.
+/// The error for a prefix of another registry. The text is logged, and is also shown by clients and commands.
 pub(super) fn refused(why: String) -> StoreError {
     tracing::warn!("{why}");
     StoreError::Unavailable(why)
 }
 
 impl BucketStore {
-    /// Tells a recovery that this node has saved its last snapshot, so that it need not wait. The node can store and
-    /// delete no more blobs afterwards.
+    /// Marks the prefix as stopped, after the node has saved its last metadata snapshot. Afterwards the node cannot
+    /// store or delete blobs.
+    ///
+    /// A node that recovers the registry from the bucket then need not wait to see whether this node still runs.
     ///
     /// # Errors
     /// [`StoreError::Io`]; [`StoreError::Unavailable`] if the prefix is no longer this node's.
@@ -69,7 +73,7 @@ impl BucketAccess {
         self.text(&self.marker()).await
     }
 
-    /// Whether the prefix is that of `node` and has blobs.
+    /// Whether the prefix belongs to `node` and has blobs.
     pub(super) async fn has_blobs_of(&self, node: &str) -> Result<bool, StoreError> {
         let marker = self.marker_text().await?;
         if marker.as_ref().is_some_and(|text| text.split_whitespace().next() != Some(node)) {
@@ -88,7 +92,7 @@ impl BucketAccess {
         Ok(has_blobs)
     }
 
-    /// The marker, if there is one; an error if it is that of another node.
+    /// The marker, if there is one; an error if another node wrote it.
     async fn read_marker(&self, owner: &Owner) -> Result<Option<String>, StoreError> {
         let Some(text) = self.marker_text().await? else { return Ok(None) };
         if text.split_whitespace().next() == Some(&owner.node) {
@@ -107,8 +111,8 @@ impl BucketAccess {
         )
     }
 
-    /// Claims the prefix. Not every service has conditional writes, so the loser of a race is stopped by
-    /// [`BucketAccess::check_owner`].
+    /// Claims the prefix. Not every service has conditional writes, so two nodes may both write the marker.
+    /// [`BucketAccess::check_owner`] later stops the node whose marker was overwritten.
     pub(super) async fn claim(&self) -> Result<(), StoreError> {
         let Some(owner) = &self.owner else { return Ok(()) };
         self.read_marker(owner).await?;
@@ -143,7 +147,8 @@ impl BucketAccess {
         }))
     }
 
-    /// Gives up the prefix of a bucket that is being left, once it has no blobs.
+    /// If the node is moving its blobs out of this bucket and none remain, gives up the prefix: deletes the metadata
+    /// snapshots and the marker.
     pub(super) async fn release_if_empty(&self) -> Result<(), StoreError> {
         let Some(owner) = self.owner.as_ref().filter(|owner| owner.marker.is_none()) else { return Ok(()) };
         let blobs = Path::from(format!("{}/blobs/sha256", self.prefix));

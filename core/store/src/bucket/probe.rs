@@ -1,5 +1,7 @@
-//! Tells a recovery whether a node still runs on its prefix. The recovery writes a request into `PREFIX/probe`, and every
-//! node replaces that with its name. Unlike a heartbeat, this needs no common clock and no regular write.
+//! Finds out whether a node still uses a prefix of the bucket, before the registry is recovered from that prefix.
+//!
+//! The recovery writes a request into the object `PREFIX/probe`, and any running node replaces the request with its
+//! name. Unlike a heartbeat, this needs no common clock and no regular write.
 
 use std::time::Duration;
 
@@ -14,8 +16,9 @@ use crate::error::StoreError;
 /// How often a node must call [`BucketStore::check`].
 pub const PROBE_LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a recovery waits for an answer, and how often it polls.
+/// How long a recovery waits for an answer.
 const WAITED_SECONDS: u32 = 15;
+/// How often a recovery looks for an answer.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
 const REQUEST: &str = "which node runs here?\n";
@@ -25,8 +28,10 @@ fn place_in(prefix: &Path) -> Path {
 }
 
 impl BucketStore {
-    /// Answers a waiting recovery with `name`, the machine on which this node runs. A node that only reads in the
-    /// shared prefix of another registry, such as a removed member, stays silent.
+    /// Answers a waiting recovery with `name`, the machine on which this node runs.
+    ///
+    /// A node does not answer if the prefix is shared and belongs to another registry. For example, a member that was
+    /// removed from its cluster only reads there.
     pub(super) async fn answer_probe(&self, name: &str) -> Result<(), StoreError> {
         let place = place_in(&self.access.prefix);
         if self.access.text(&place).await?.as_deref() != Some(REQUEST) {
@@ -61,7 +66,7 @@ impl Probe<'_> {
         Ok(())
     }
 
-    /// Whether the owner of the prefix has said that it has stopped.
+    /// Whether the owner of the prefix has stopped. Its marker object then reads `NODE RUN stopped`.
     async fn has_stopped(&self) -> Result<bool, StoreError> {
         let marker = read_text(self.bucket, &marker_in(self.prefix)).await?;
         Ok(marker.is_some_and(|text| text.split_whitespace().nth(2) == Some(STOPPED)))
@@ -69,6 +74,7 @@ impl Probe<'_> {
 
     /// Fails if a node has answered so far.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
+        // A node replaces the request with its name. Another recovery deletes the request when that recovery ends.
         let who = match read_text(self.bucket, &place_in(self.prefix)).await? {
             Some(text) if text == REQUEST => return Ok(()),
             Some(name) => format!("a node on {}", name.trim().escape_debug()),

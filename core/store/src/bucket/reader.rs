@@ -1,7 +1,9 @@
 //! Read-ahead for a blob in a bucket, where each request costs a round trip and each connection has a limited rate.
 //!
-//! A sequential reader has a window of parallel requests, which doubles whenever it has to wait. Other reads fetch only
-//! the piece that they need.
+//! A piece is the unit in which a blob is verified. A span is the range of one request, and consists of whole pieces.
+//!
+//! A sequential reader has a window of spans that are fetched in parallel. The window doubles whenever the reader has
+//! to wait. Other reads fetch only the piece that they need.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,14 +26,17 @@ pub(super) const SPAN_BYTES: u64 = PIECE_BYTES_MAX;
 /// The maximum number of spans that all readers together hold: 256 MiB. Beyond that, a reader gets one piece at a time.
 pub(super) const SPANS_MAX: usize = 64;
 
-/// The part of [`SPANS_MAX`] that only the smallest windows may use, so that a few readers cannot take all.
+/// This many of the [`SPANS_MAX`] spans are reserved for the first `WINDOW_MIN` spans of each window, so that a few
+/// readers cannot take all spans.
 const SPANS_RESERVED: usize = 32;
 
-/// The smallest and the largest window in spans. Amazon's own client uses 10 connections.
+/// The initial size of a window, in spans.
 const WINDOW_MIN: usize = 2;
+/// The maximum size of a window, in spans. For comparison, Amazon's own client uses 10 connections.
 const WINDOW_MAX: usize = 16;
 
-/// The unfinished spans that are kept after a jump, because clones of a [`Blob`] read at different offsets.
+/// How many unfinished spans are kept when a read jumps to an offset outside all spans. They may still be needed,
+/// because clones of a [`Blob`] read at different offsets.
 const KEPT_AFTER_JUMP: usize = 3;
 
 type Fetch = Shared<oneshot::Receiver<Result<Pieces, StoreError>>>;
@@ -79,7 +84,7 @@ impl Reader {
         Span { range, fetch: receiver.shared(), is_consumed: false, _permit: permit }
     }
 
-    /// Fills the window from `offset` on. Returns the first byte and the request of the span with that offset.
+    /// Fills the window from `offset` on. Returns the start and the request of the span that contains `offset`.
     fn request(&self, offset: u64) -> (u64, Fetch) {
         let size = self.object.size;
         let piece = piece_bytes(self.object.size);
@@ -91,6 +96,7 @@ impl Reader {
         if find(spans, offset).is_none() {
             spans.drain(..spans.len().saturating_sub(KEPT_AFTER_JUMP));
         }
+        // The offset up to which to read ahead; 0 means no read-ahead.
         let end = match announced {
             Some(range) if range.contains(&offset) => range.end,
             // Without an announced range, read ahead in proportion to the consecutive bytes read so far.
@@ -130,7 +136,7 @@ impl Reader {
         (spans[index].range.start, spans[index].fetch.clone())
     }
 
-    /// Takes bytes from the span that begins at `span_start`; `None` if their piece is damaged.
+    /// Takes bytes from the span that begins at `span_start`; `None` if the piece at `offset` is damaged.
     fn take(&self, span_start: u64, pieces: &Pieces, offset: u64, max: usize) -> Option<Bytes> {
         let length = piece_bytes(self.object.size);
         let piece = pieces[((offset - span_start) / length) as usize].as_ref()?;
@@ -179,7 +185,7 @@ impl BlobRead for Reader {
         }
         let (span_start, fetch) = self.request(offset);
         let fetched = fetch.await.unwrap_or_else(|_| Err(StoreError::Io("the node is stopping".into())));
-        // A failure is not kept, so that the next read asks again.
+        // Drop all spans after a failure, so that the next read sends a new request.
         let pieces = fetched.inspect_err(|_| self.state.lock().spans.clear())?;
         match self.take(span_start, &pieces, offset, max) {
             Some(bytes) => Ok(bytes),

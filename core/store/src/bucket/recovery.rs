@@ -1,4 +1,8 @@
 //! Rebuilds the ledger (the metadata database) from the snapshots in a bucket, after all disks were lost.
+//!
+//! A registry keeps its objects below a prefix, and the marker object `PREFIX/owner` identifies the owner. Blobs are
+//! grouped into 256 folders by the first byte of their digest. If a cluster shares the prefix, each object name ends in
+//! a random number, the generation, and a row of the ledger records the current generation of each blob.
 
 use std::collections::HashMap;
 use std::path::Path as FilePath;
@@ -23,10 +27,10 @@ use super::reader::SPAN_BYTES;
 use super::{BucketSettings, RETRIED_AT_START, RETRIED_MAX, existing, failed, of_ledger};
 use crate::error::StoreError;
 
-/// The folders of blobs that are listed at the same time. With 30 million blobs, each takes 15 MB of memory.
+/// The number of folders that are listed at the same time. With 30 million blobs, each listing takes 15 MB of memory.
 const FOLDERS_AT_ONCE: usize = 8;
 
-/// Blobs that are read from the ledger, or submitted to it, at once.
+/// The number of blobs that are read from the ledger, or submitted to it, in one batch.
 const PAGE: usize = 1_000;
 
 /// The maximum number of missing blobs that the result lists by digest.
@@ -50,12 +54,14 @@ pub struct Recovered {
     pub missing: Vec<Digest>,
 }
 
-/// Makes the ledger in the empty `directory` from the newest snapshot in the bucket, or from the newest that is not later
-/// than `until_ms`. Then deletes the marker of the prefix, so that its former owner stops and the new node can take over.
+/// Creates the ledger in the empty `directory` from the newest snapshot in the bucket. With `until_ms`, later snapshots
+/// are ignored.
+///
+/// Then deletes the marker of the prefix, so that the former owner stops and the new node can take over.
 ///
 /// # Errors
-/// [`StoreError::Io`], [`StoreError::DiskFull`]; [`StoreError::Unavailable`] if a node still runs on the prefix. The
-/// bucket is unchanged, and `directory` must not be used.
+/// [`StoreError::Io`], [`StoreError::DiskFull`]; [`StoreError::Unavailable`] if a node still runs on the prefix. After
+/// an error, the bucket is unchanged, and `directory` must not be used.
 pub fn recover<'a>(
     runtime: &'a Runtime,
     settings: &'a BucketSettings,
@@ -68,9 +74,11 @@ pub fn recover<'a>(
         let probe = connector.connect(RETRIED_AT_START)?;
         let bucket = connector.connect(RETRIED_MAX)?;
         let prefix = Path::from(settings.shared_prefix.as_deref().unwrap_or(&settings.prefix));
+        // Fail early if the bucket does not answer or has no usable snapshot.
         newest_snapshot(&*probe, settings, &prefix, key, until_ms).await?;
         let running = Probe { bucket: &*bucket, prefix: &prefix };
         let recovering = async {
+            // Fail if a node still runs on the prefix.
             running.ask(&*runtime.clock).await?;
             // List again: a node that was stopping may have saved a newer snapshot meanwhile.
             let saved = newest_snapshot(&*bucket, settings, &prefix, key, until_ms).await?;
@@ -83,7 +91,7 @@ pub fn recover<'a>(
             let compared =
                 compare(&*bucket, &prefix, settings.shared_prefix.is_some(), &*ledger, &saved).await;
             ledger.stop().await.map_err(of_ledger)?;
-            // Check the probe again: a node may have come back meanwhile.
+            // Check again that no node runs on the prefix: a node may have come back meanwhile.
             running.check().await.and(compared)
         };
         let recovered = Box::pin(recovering).await;
@@ -96,7 +104,8 @@ pub fn recover<'a>(
     })
 }
 
-/// The snapshot to recover; an error if there is none, or `key` does not fit it.
+/// The snapshot to recover; an error if there is none, or if `key` is missing for an encrypted snapshot or given for an
+/// unencrypted one.
 async fn newest_snapshot(
     bucket: &dyn ObjectStore,
     settings: &BucketSettings,
@@ -125,7 +134,7 @@ async fn newest_snapshot(
 
 /// Prepares a prefix for a node with a new disk, and returns whether the prefix has a snapshot to [`recover`].
 ///
-/// If it has neither a snapshot nor blobs, the marker of a former owner that no longer runs is deleted.
+/// If the prefix has neither a snapshot nor blobs, the marker of a former owner that no longer runs is deleted.
 ///
 /// # Errors
 /// As [`recover`].
@@ -214,8 +223,8 @@ async fn list_folder(
     Ok(found)
 }
 
-/// Points the row of a blob to one of the generations that the bucket has, or removes it if there is none. The blob may
-/// have been deleted, repaired or pushed again since the snapshot.
+/// Updates the row of a blob to one of the generations `found` in the bucket, or removes the row if none was found. The
+/// blob may have been deleted, repaired or pushed again since the snapshot.
 async fn correct_row(
     ledger: &dyn Ledger,
     digest: &Digest,
@@ -258,10 +267,11 @@ async fn compare(
     // The first byte of the digests in `folder`.
     let mut folder_byte = 0;
     let mut folder = folders.try_next().await?.unwrap_or_default();
-    // Reset the swarm membership: the node's swarm key was lost with the disk.
+    // Reset the membership in the swarm (the peer-to-peer group of nodes), because the node's swarm key was lost with
+    // the disk.
     let mut corrections = vec![Command::SetMember { member: None }];
-    // Blobs that were pushed after the snapshot are recorded as orphans. In a shared prefix, the sweep finds them
-    // instead.
+    // Record blobs that were pushed after the snapshot as orphans, which are blobs that no repository links. A shared
+    // prefix does not need this, because its periodic sweep finds such objects.
     let orphans_in = |folder: Folder| {
         let folder = if is_shared { Folder::new() } else { folder };
         folder.into_keys().map(|digest| Command::ExpectBlob { digest })
@@ -269,7 +279,8 @@ async fn compare(
     let mut page = view.blobs(None, PAGE).map_err(of_ledger)?;
     while let Some((last, _)) = page.last().cloned() {
         for (digest, size) in page {
-            // Advance to the folder of this digest. What remains in a passed folder is unknown to the ledger.
+            // Advance to the folder of this digest. The blobs that remain in the previous folder are unknown to the
+            // ledger.
             while digest.algorithm() == Algorithm::Sha256 && digest.bytes().next() > Some(folder_byte) {
                 let next = folders.try_next().await?.unwrap_or_default();
                 corrections.extend(orphans_in(folder));

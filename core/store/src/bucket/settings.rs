@@ -10,7 +10,7 @@ use crate::error::StoreError;
 /// The error codes with which the three services report a missing bucket.
 const MISSING: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 
-/// The status of a request whose credentials are wrong or not sufficient.
+/// The HTTP statuses for a request whose credentials are wrong or not sufficient.
 const REFUSED: [&str; 2] = ["401 Unauthorized", "403 Forbidden"];
 
 /// A bucket in which blobs are kept.
@@ -26,9 +26,10 @@ pub struct BucketSettings {
     pub prefix: String,
     /// The prefix that all members of a cluster use together, instead of `prefix`.
     pub shared_prefix: Option<String>,
-    /// Whether blobs have signed addresses, to which clients are redirected.
+    /// Whether clients are redirected to signed URLs, so that they download blobs directly from the bucket.
     pub redirects: bool,
-    /// Whether new blobs are kept elsewhere, and those of the bucket are moved there.
+    /// Whether the node is moving out of this bucket. New blobs are then stored elsewhere, and the blobs in the bucket
+    /// are moved there too.
     pub leaving: bool,
     /// Certificates in PEM format that are trusted in addition to the public authorities.
     pub ca: Option<Vec<u8>>,
@@ -83,7 +84,7 @@ pub enum S3Login {
     },
     /// The role of the machine or container. A local credential service hands out its temporary keys.
     Machine {
-        /// The variables of the environment, of which the `AWS_*` ones may name that service.
+        /// The environment variables. Those that begin with `AWS_` may specify the address of the credential service.
         variables: Vec<(String, String)>,
     },
 }
@@ -123,7 +124,8 @@ pub(super) fn is_refusal(error: &StoreError) -> bool {
 }
 
 impl BucketSettings {
-    /// Names the cause of an error that the service reports at the start.
+    /// Rewrites an error from the node's start so that it names the cause: an unusable machine role, a missing bucket
+    /// or a refused key.
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
         let StoreError::Io(text) = &error else { return error };
         let Self { endpoint, bucket, .. } = self;
@@ -154,7 +156,7 @@ impl AzureLogin {
                 Err(_) => invalid("the account key is not Base64; copy the whole key, which ends in `==`"),
             },
             Self::Sas(token) => {
-                // People copy the whole signed URL, too.
+                // Accept a whole signed URL too, because users often paste that instead of its query.
                 let query = token.rsplit_once('?').map_or(token.as_str(), |(_, query)| query);
                 match split_sas(query) {
                     Ok(pairs) if pairs.iter().any(|(name, _)| name == "sig") => {

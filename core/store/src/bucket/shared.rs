@@ -1,8 +1,11 @@
-//! A prefix that all members of a cluster use together (ADR 22).
+//! A prefix in a bucket that all members of a cluster use together (ADR 22).
 //!
 //! A *generation* is a random number in the names of a blob's objects, and the ledger (the metadata database) records
 //! which generation is current. An object is written only after its generation was recorded, and deleted only after the
 //! generation was retired. A retired generation never returns, so a delete request may arrive arbitrarily late.
+//!
+//! A push first *claims* its blob in the ledger. The claim records the generation, and protects the blob from garbage
+//! collection. The *owner marker* is an object whose id shows which registry owns the prefix.
 
 mod moving;
 mod ownership;
@@ -27,10 +30,11 @@ use crate::blob::Blob;
 use crate::chain::piece_bytes;
 use crate::error::StoreError;
 
-/// How often a push begins again because its generation was collected or found missing meanwhile.
+/// The maximum number of attempts of a push. A push starts again if its generation was retired or its object is
+/// missing.
 const TRIES_MAX: usize = 5;
 
-/// The maximum number of concurrent delete requests: 4,000 a second with a round trip of 30 ms.
+/// The maximum number of concurrent delete requests. This allows 4,000 deletions a second with a round trip of 30 ms.
 const DELETED_AT_ONCE: usize = 128;
 
 /// How long pushes trust the last read of the owner marker. A deletion always reads the marker again.
@@ -53,7 +57,7 @@ pub(super) struct Generation {
 }
 
 impl Generation {
-    /// What follows the digest in the names of its objects.
+    /// The text that follows the digest in the object names of this generation.
     pub(super) fn suffix(&self) -> String {
         format!(".{:016x}", self.number)
     }
@@ -67,7 +71,7 @@ impl Generation {
     }
 }
 
-/// The blob and the generation in the name of an object.
+/// Parses the name of an object, `HEX.GENERATION`, into the digest and the generation.
 pub(super) fn parse_name(place: &Path) -> Option<(Digest, u64)> {
     let (hex, generation) = place.filename()?.split_once('.').filter(|(_, number)| number.len() == 16)?;
     Some((Digest::parse(&format!("sha256:{hex}")).ok()?, u64::from_str_radix(generation, 16).ok()?))
@@ -137,6 +141,7 @@ impl Shared {
         {
             return Ok(());
         }
+        // A generation whose object turned out to be missing, and which the next claim replaces.
         let mut replaces = None;
         for _ in 0..TRIES_MAX {
             let mut random = [0; 8];
@@ -144,6 +149,7 @@ impl Shared {
             let size = blob.size;
             let generation = u64::from_le_bytes(random);
             self.change(SharedChange::Claim { digest: digest.clone(), size, generation, replaces }).await?;
+            // Read the row back, because a blob that already has a generation keeps it.
             let Some(SharedBlob { generation, is_stored, .. }) = self.row(digest)? else { continue };
             let access = self.access_to(generation);
             if is_stored {
@@ -162,14 +168,14 @@ impl Shared {
             if self.change(confirm).await? {
                 return Ok(());
             }
-            // The generation was retired meanwhile. Its delete request may have come before the upload, so delete
-            // again.
+            // The generation was retired meanwhile. Delete its objects again, because the first delete request may have
+            // arrived before the upload.
             self.remove_all(self.places(digest, generation, size)).await?;
         }
         Err(StoreError::Unavailable(format!("{digest} was collected while it was being stored: try again")))
     }
 
-    /// Deletes the given blobs unless the ledger has them linked or claimed. Returns the freed bytes.
+    /// Deletes the given blobs unless they are claimed or linked to a repository. Returns the freed bytes.
     pub(super) async fn delete(self: &Arc<Self>, digests: &[Digest]) -> Result<u64, StoreError> {
         let mut freed = 0;
         for digests in digests.chunks(RETIRED_MAX) {
@@ -180,8 +186,8 @@ impl Shared {
         Ok(freed)
     }
 
-    /// The ledger row of a blob. If there is none, returns a row for each of its objects in the bucket: an earlier
-    /// deletion may have failed after it retired them.
+    /// The ledger row of a blob. If there is no row, returns a made-up row for each of the blob's objects in the
+    /// bucket, because an earlier deletion may have retired them and then failed.
     async fn rows_to_delete(&self, digest: &Digest) -> Result<Vec<(Digest, SharedBlob)>, StoreError> {
         if let Some(row) = self.row(digest)? {
             return Ok(vec![(digest.clone(), row)]);
@@ -201,7 +207,9 @@ impl Shared {
         Ok(rows)
     }
 
-    /// Retires generations and deletes their objects; returns those that were retired.
+    /// Retires generations and deletes their objects; returns the rows that were retired.
+    ///
+    /// Claims made up to `claimed_until_ms` count as abandoned. With 0, every claim protects its blob.
     async fn delete_rows(
         self: &Arc<Self>,
         rows: Vec<(Digest, SharedBlob)>,
@@ -217,8 +225,8 @@ impl Shared {
         Ok(gone.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Asks the ledger to retire generations, all of which it has recorded at some time. Returns for each generation
-    /// whether its objects may be deleted.
+    /// Asks the ledger to retire generations. Each of them must have been recorded in the ledger at some time. Returns
+    /// for each generation whether its objects may be deleted.
     async fn retire(
         &self,
         objects: Vec<(Digest, u64)>,
@@ -229,24 +237,28 @@ impl Shared {
         }
         self.confirm_ownership(OWNED_FOR_PUSHES).await?;
         self.change(SharedChange::Retire { objects: objects.clone(), claimed_until_ms }).await?;
-        // This node has applied the command, and with it every claim that came before.
+        // The local rows are now up to date: this node has applied the `Retire` command, and therefore every earlier
+        // claim.
         let is_gone = |(digest, generation): &(Digest, u64)| -> Result<bool, StoreError> {
             Ok(self.row(digest)?.is_none_or(|row| row.generation != *generation))
         };
         let is_gone: Vec<bool> = objects.iter().map(is_gone).collect::<Result<_, _>>()?;
-        // Check the owner last: this node may have left its cluster meanwhile, and then only its own ledger has agreed.
+        // Check the owner last, because this node may have left its cluster meanwhile. In that case only its own ledger
+        // has retired the generations, and the cluster may still need the objects.
         self.confirm_ownership(Duration::ZERO).await?;
         Ok(is_gone)
     }
 
-    /// The objects of a generation of a blob with `size` bytes.
+    /// The object names for one generation of a blob: the blob itself and, for a large blob, its chain list (the hash
+    /// states that verify its pieces).
     fn places(self: &Arc<Self>, digest: &Digest, generation: u64, size: u64) -> Vec<Path> {
         let access = self.access_to(generation);
         let chain = (size > piece_bytes(size)).then(|| access.chain(digest));
         std::iter::once(access.blob(digest)).chain(chain).collect()
     }
 
-    /// Deletes objects concurrently. After an error, the next deletion or the sweep finds the rest.
+    /// Deletes objects concurrently. After an error, the next deletion or the periodic sweep finds the remaining
+    /// objects.
     async fn remove_all(&self, places: Vec<Path>) -> Result<(), StoreError> {
         let removing: Vec<_> = places.iter().map(|place| self.access.remove(place).boxed()).collect();
         stream::iter(removing).buffer_unordered(DELETED_AT_ONCE).try_collect().await

@@ -1,5 +1,5 @@
-//! Sends bucket requests over the simulated network and clock. The HTTP client and the retry pauses of `object_store`
-//! need the real network and clock.
+//! Sends bucket requests over the simulated network and clock. This replaces the HTTP client and the retry pauses of
+//! `object_store`, which work only with the real network and clock.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use super::client::{BACKOFF_MAX, SILENCE_MAX};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Retries by itself, and fails in a way that the library does not retry.
+/// An HTTP client that does its own retries. It reports the final failure as `HttpErrorKind::Unknown`, which
+/// `object_store` does not retry.
 pub(super) struct SimulatedHttp {
     pub(super) runtime: Runtime,
     pub(super) retry_timeout: Duration,

@@ -1,9 +1,14 @@
 //! Records the states of the hash while a blob of unknown length is received.
+//!
+//! The result is the blob's chain list: the SHA-256 states at the boundaries between its pieces. With the list, each
+//! piece can be verified by itself.
 
 use super::{ChainList, PIECE_BYTES_MIN, STATE_BYTES, piece_bytes};
 
-/// Collects the state of the hash at every 256 KiB and drops those that the list can no longer need: pieces get longer
-/// as the blob grows, so at most 256 states are kept up to 1 GiB, and one per 4 MiB beyond.
+/// Collects the state of the hash every 256 KiB, and drops the states that the list will not need.
+///
+/// Pieces get longer as the blob grows. So at most 256 states are kept for a blob of up to 1 GiB, and one state per 4
+/// MiB for a larger blob.
 #[derive(Clone, Debug)]
 pub(crate) struct ChainRecorder {
     /// Bytes between two states that are kept.

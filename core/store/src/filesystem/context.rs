@@ -1,4 +1,5 @@
-//! What all parts of the driver share: the runtime, the paths, the limits and the allocation of space.
+//! What all parts of the filesystem storage driver share: the runtime, the paths, the limits and the allocation of
+//! space.
 
 use dockless_runtime::{Allocation, Disk, Priority, Runtime};
 
@@ -9,11 +10,15 @@ use crate::settings::Settings;
 /// How often the progress of an upload is recorded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// How much of an upload a power failure may lose. 64 MiB: a fast client sends them again in a fraction of a
-    /// second, and each record costs two syncs.
+    /// The progress is synced after this many bytes, so a power failure loses at most this much of an upload.
+    ///
+    /// The default is 64 MiB, because a fast client resends that in a fraction of a second, and each durable record
+    /// costs two syncs.
     pub(crate) durable_every_bytes: u64,
-    /// How much of an unfinished request the end of the process may lose. 8 MiB: a record costs one small write after
-    /// eight large ones.
+    /// The progress is recorded without a sync after this many bytes, so a killed process loses at most this much of an
+    /// unfinished request.
+    ///
+    /// With the default of 8 MiB, a record adds one small write to every eight large writes.
     pub(crate) record_every_bytes: u64,
 }
 
@@ -39,18 +44,19 @@ impl Context {
         &*self.runtime.disk
     }
 
-    /// Allocates space that is free now. Blocks.
+    /// Allocates disk space, but only if it is free now. Blocks.
     pub(crate) fn try_allocate(&self, bytes: u64) -> Result<Allocation, StoreError> {
         Ok(self.runtime.budget.try_allocate(Priority::Push, bytes)?)
     }
 
-    /// Allocates space, and makes caches free some if necessary. This costs a thread switch, so jobs call
+    /// Allocates disk space, and evicts cache entries if necessary. This costs a thread switch, so blocking jobs call
     /// `try_allocate` first.
     pub(crate) async fn allocate(&self, bytes: u64) -> Result<Allocation, StoreError> {
         Ok(self.runtime.budget.allocate(Priority::Push, bytes).await?)
     }
 
-    /// Runs work that allocates `bytes`. If the disk is full, makes caches free that space and runs the work once more.
+    /// Runs work that allocates `bytes`. If the disk is full, evicts cache entries to free that space, and runs the
+    /// work once more.
     pub(crate) async fn with_room<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         bytes: u64,

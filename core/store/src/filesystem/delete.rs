@@ -12,13 +12,14 @@ use super::context::Context;
 use crate::error::StoreError;
 
 impl FilesystemStore {
-    /// All blobs with the identities of their files, unsorted. Reads only directories.
+    /// All blobs with the metadata (`Stat`) of their files, unsorted. Reads only directories.
     pub async fn blobs(&self) -> Result<Vec<(Digest, Stat)>, StoreError> {
         let context = self.context.clone();
         Ok(self.context.runtime.blocking("list blobs", move || list(&context)).await??)
     }
 
-    /// As [`BlobStore::delete`](crate::BlobStore::delete).
+    /// Deletes blobs, and syncs their directories (the shards). Implements
+    /// [`BlobStore::delete`](crate::BlobStore::delete).
     pub(super) async fn delete_durably(&self, digests: &[Digest]) -> Result<u64, StoreError> {
         let mut bytes = 0;
         for digest in digests {
@@ -31,8 +32,8 @@ impl FilesystemStore {
         Ok(bytes)
     }
 
-    /// Deletes a blob and returns the freed bytes. Current readers can finish. Not durable:
-    /// after a power failure the blob may be back, undamaged.
+    /// Deletes a blob and returns the freed bytes. Current readers can finish. The deletion is not durable: after a
+    /// power failure the blob may be back, undamaged.
     pub async fn remove(&self, digest: &Digest) -> Result<u64, StoreError> {
         let digest_lock = self.files.lock(digest).await;
         let files = self.files.clone();

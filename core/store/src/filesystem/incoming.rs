@@ -1,5 +1,8 @@
-//! Stores blobs that need no upload: files that are taken over, and bytes in memory. Both are kept in the directory
-//! `incoming` until they are renamed to their digest.
+//! Stores blobs that need no upload: existing files that are moved into the store, and bytes in memory. Both are kept
+//! in the directory `incoming` until they are renamed to their digest.
+//!
+//! A chain list holds the SHA-256 states that verify single pieces of a blob. The identity of a file is its inode, size
+//! and change time. A shard is the directory of the blobs whose digests begin with the same byte.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -21,8 +24,8 @@ use crate::progress::RunningHashes;
 use crate::upload::UploadId;
 
 impl FilesystemStore {
-    /// As [`BlobStore::store`](crate::BlobStore::store), in one job: an upload would need three, and a directory with two
-    /// files.
+    /// Implements [`BlobStore::store`](crate::BlobStore::store) in one blocking job. An upload would need three jobs,
+    /// and a directory with two files.
     pub(super) async fn store_bytes(&self, digest: &Digest, bytes: Bytes) -> Result<(), StoreError> {
         let id = UploadId::random(&*self.context.runtime.entropy);
         let digest_lock = self.files.lock(digest).await;
@@ -45,7 +48,7 @@ impl FilesystemStore {
                 .map_err(StoreError::from)
                 .and_then(|()| publish(&files, &shards, &path, &digest, list));
             if stored.is_err() {
-                // Remove the temporary file, which may be renamed already. If this fails, the next start removes it.
+                // Remove the temporary file, unless it was renamed already. If this fails, the next start removes it.
                 let _ = context.disk().remove(&path);
             }
             stored
@@ -104,7 +107,7 @@ impl FilesystemStore {
             let _digest_lock = digest_lock;
             let published = publish(&files, &shards, &incoming_path, &digest, Some(list));
             if published.is_err() {
-                // Remove the temporary file, which may be renamed already. If this fails, the next start removes it.
+                // Remove the temporary file, unless it was renamed already. If this fails, the next start removes it.
                 let _ = files.context().disk().remove(&incoming_path);
             }
             published.map(|()| true)
@@ -113,8 +116,10 @@ impl FilesystemStore {
     }
 }
 
-/// Syncs and moves a file that still has its `identity`; `false` if it cannot be taken. The old name is durably gone before
-/// the file becomes a blob: whoever opened it by that name again would write to the blob.
+/// Syncs and moves a file, provided that it still has its `identity`. Returns `false` if the file cannot be moved.
+///
+/// The removal of the old name is synced before the file becomes a blob. Otherwise that name could return after a power
+/// failure, and a program that opened it would write to the blob.
 fn move_if_unchanged(context: &Context, from: &Path, to: &Path, identity: Stat) -> io::Result<bool> {
     let disk = context.disk();
     let file = match disk.open(from, OpenMode::ReadWrite) {
@@ -146,7 +151,8 @@ fn write(context: &Context, path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Gives a synced file the name of its digest, durably. The caller holds the lock of the digest.
+/// Durably renames a synced file to the path of its blob. If a verified blob already exists, removes the file instead.
+/// The caller holds the lock of the digest.
 fn publish(
     files: &BlobFiles,
     shards: &Shards,

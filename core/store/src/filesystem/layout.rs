@@ -9,6 +9,9 @@
 //! incoming/<id>                                  a small blob that is being written; removed at the start
 //! quarantine/<algorithm>-<hex>                   the last file of this name that failed its digest
 //! ```
+//!
+//! An upload's `state` file records how much of its data is known to be intact. A chain list holds the SHA-256 states
+//! that verify single pieces of a blob. A shard is the directory for the digests that begin with the same two digits.
 
 use std::path::{Path, PathBuf};
 
@@ -39,7 +42,7 @@ impl Layout {
         self.blobs().join(algorithm.as_str())
     }
 
-    /// The directory that holds the entry of [`Layout::blob`].
+    /// The directory that contains the file at [`Layout::blob`].
     pub(crate) fn shard(&self, digest: &Digest) -> PathBuf {
         self.blobs_of(digest.algorithm()).join(shard_name(digest))
     }
@@ -60,7 +63,8 @@ impl Layout {
         self.upload(id).join("data")
     }
 
-    /// The copy of a restored upload's data, before it is renamed to [`Layout::data`].
+    /// The temporary copy of an upload's data that is made when the upload is restored after a restart. The copy is
+    /// then renamed to [`Layout::data`].
     pub(crate) fn data_copy(&self, id: &UploadId) -> PathBuf {
         self.upload(id).join("data.new")
     }
@@ -100,7 +104,7 @@ pub fn blob_path(store: &Path, digest: &Digest) -> PathBuf {
     Layout::new(store.to_owned()).blob(digest)
 }
 
-/// The path at which a store finds a file that it is to take over.
+/// The path at which a caller puts a file that the store should take over as a blob.
 #[must_use]
 pub fn incoming_path(store: &Path, digest: &Digest) -> PathBuf {
     Layout::new(store.to_owned()).incoming(digest)

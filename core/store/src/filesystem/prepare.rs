@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use super::context::Context;
 use crate::error::StoreError;
 
-/// The shard directories (one for each first byte of a digest) that were synced; at most 256 for each algorithm.
+/// The shard directories that are known to exist durably. A shard holds the blobs whose digests begin with the same
+/// byte, so each algorithm has at most 256 shards.
 pub(crate) struct Shards(Mutex<HashSet<PathBuf>>);
 
 /// Creates missing directories. All shard directories for sha256 are created now, so that pushes need not create them.
@@ -37,7 +38,7 @@ pub(crate) fn prepare(context: &Context) -> Result<Shards, StoreError> {
         }
         shards.insert(path);
     }
-    // Existing directories may not have been synced if an earlier start was interrupted here.
+    // Sync even if all shards existed, because an earlier start may have been interrupted before this sync.
     disk.sync_dir(&sha256)?;
     Ok(Shards(Mutex::new(shards)))
 }

@@ -5,7 +5,8 @@ use std::io;
 use dockless_runtime::DiskFile;
 use dockless_runtime::disk::read_exact_at;
 
-/// Bytes read at once: enough that the calls do not matter, and small enough for the second-level cache.
+/// The size of one read. It is large enough that the cost of system calls is negligible, and small enough for the CPU's
+/// L2 cache.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Passes the bytes of `file` between `from` and `to` in order to `take`, and stops at its first error.

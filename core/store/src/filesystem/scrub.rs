@@ -1,4 +1,4 @@
-//! Scrubbing: reads and verifies blobs again that were verified before, because disks lose data.
+//! Scrubbing verifies stored blobs again, because disks can lose data over time.
 
 use std::io;
 use std::sync::Arc;
@@ -14,11 +14,12 @@ use crate::error::StoreError;
 /// Bytes that are read before each pause.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// A shorter read counts as this many bytes, for the seek that it costs.
+/// For the rate limit, every read counts as at least this many bytes, to account for its disk seek.
 const SEEK_BYTES: u64 = 64 << 10;
 
 impl FilesystemStore {
-    /// As [`BlobStore::scrub`](crate::BlobStore::scrub).
+    /// Reads and verifies a blob at `rate` bytes per second, and quarantines it if it is damaged. Implements
+    /// [`BlobStore::scrub`](crate::BlobStore::scrub).
     pub(super) async fn read_again(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError> {
         let disk = self.context.runtime.disk.clone();
         let path = self.context.layout.blob(digest);
@@ -41,6 +42,7 @@ impl FilesystemStore {
                 Err(error) => return Err(error.into()),
             }
             offset += length;
+            // `max(1)` avoids a division by zero.
             let pause = Duration::from_micros(length.max(SEEK_BYTES) * 1_000_000 / rate.max(1));
             self.context.runtime.clock.sleep(pause).await;
         }
@@ -74,6 +76,7 @@ impl FilesystemStore {
     }
 }
 
+/// Returns a blocking job that adds `length` bytes of the file, from `offset` on, to `hasher`.
 fn read_step(
     file: Arc<dyn DiskFile>,
     mut hasher: Hasher,

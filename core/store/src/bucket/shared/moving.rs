@@ -1,8 +1,8 @@
-//! Lets a cluster that has left its shared prefix begin in another one.
+//! Lets a cluster move from one shared prefix in a bucket to another.
 //!
-//! An empty prefix may also be a mistyped one, and claiming it would lock the other members out of the prefix that they
-//! use. So a member that leaves says so in a row of the ledger (the metadata database), and every member that still
-//! uses the prefix deletes that row.
+//! A member that finds an empty prefix cannot simply claim it. The prefix may be mistyped, and the claim would lock the
+//! other members out of the prefix that they use. So a member that leaves the old prefix records that in a row of the
+//! ledger (the metadata database). Every member that still uses the old prefix deletes that row.
 
 use dockless_meta::{AccountChange, Command, SharedChange};
 use futures_util::future::try_join_all;
@@ -13,15 +13,17 @@ use crate::bucket::of_ledger;
 use crate::bucket::owner::refused;
 use crate::error::StoreError;
 
-/// The key of the row that marks the prefix as left. Its value is the id under which the cluster owned the prefix.
+/// The key of the row that says that the cluster has left its prefix. Its value is the id under which the cluster owned
+/// the prefix.
 const ROW: &str = dockless_meta::RowKind::BucketLeft.prefix();
 
-/// Blobs that are read from the ledger, or submitted to it, at once.
+/// The number of blobs that are read from the ledger, or submitted to it, in one batch.
 const PAGE: usize = 256;
 
 impl Shared {
     /// The id of the prefix that the cluster has left.
     pub(super) fn left_id(&self) -> Result<Option<String>, StoreError> {
+        // The row is stored in the table of accounts, which also holds other key-value rows.
         let row = self.view()?.accounts(ROW, None, 1).map_err(of_ledger)?.pop();
         Ok(row.filter(|(key, _)| key == ROW).map(|(_, id)| id))
     }
@@ -30,15 +32,16 @@ impl Shared {
         let before = self.left_id()?;
         if before != after {
             let changes = vec![AccountChange { key: ROW.to_owned(), before, after }];
-            // Refused only if another member came first.
+            // Ignore a refusal: the ledger refuses only if another member has changed the row first.
             self.ledger.submit(Command::ChangeAccounts { changes }).await.map_err(of_ledger)?;
         }
         Ok(())
     }
 
-    /// Removes the objects of the prefix with this `id` from the ledger, so that their blobs count as stored on the disks.
+    /// Makes the ledger forget the objects in the old prefix, which the cluster owned under `id`. Their blobs then
+    /// count as stored on the disks of the members.
     pub(super) async fn forget_objects(&self, id: &str) -> Result<(), StoreError> {
-        // Read from one view throughout, because another member may finish first and store new generations.
+        // Read from one view throughout, because another member may finish first and record objects in the new prefix.
         let view = self.view()?;
         if owner_id(&view).map_err(of_ledger)?.as_deref() != Some(id) {
             return Ok(());

@@ -1,8 +1,10 @@
-//! Decides which ledger (metadata database) owns a shared prefix. A removed member, a restored backup and a copied data
-//! directory have the same rows as the registry, and would delete objects that it needs.
+//! Decides which ledger (metadata database) owns a shared prefix in a bucket. A removed member, a restored backup and a
+//! copied data directory each have a copy of the registry's ledger. Without this check, they would delete objects that
+//! the registry still needs.
 //!
-//! The marker object `PREFIX/owner` and a row of the owning ledger have the same random id. The id changes when a
-//! single node starts and when it creates a cluster, so that no copy of the ledger matches the marker any more.
+//! The marker object `PREFIX/owner` and a row of the owning ledger contain the same random id. A single node is a node
+//! that is in no cluster. The id changes whenever such a node starts or creates a cluster, so that no copy of the
+//! ledger matches the marker any more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,22 +20,25 @@ use crate::bucket::owner::refused;
 use crate::bucket::{BucketFault, failed, metadata, of_ledger};
 use crate::error::StoreError;
 
+/// The key of the ledger row that holds the `Ownership` as JSON. The row is stored in the table of accounts.
 const ROW: &str = dockless_meta::RowKind::BucketOwner.prefix();
 
-/// A new id takes three steps, and other members may interfere with each.
+/// The maximum number of steps in `confirm_ownership`. Changing the id takes three steps, and other members may
+/// interfere with each step.
 const STEPS_MAX: usize = 10;
 
-/// How many blobs are searched for one that must be in the prefix. If its object is missing, the prefix is the wrong
-/// one.
+/// How many blobs of the ledger are examined to find one that should be in the prefix. If the object of that blob is
+/// missing, the configured prefix is wrong.
 const SAMPLE_BLOBS: usize = 100;
 
-/// How often a member catches up with the log before it believes that the marker is that of another registry.
+/// How many times a member catches up with the cluster's log before it concludes that the marker belongs to another
+/// registry.
 const CATCH_UPS_MAX: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Ownership {
     id: String,
-    /// The data directory of a single node; `None` for a cluster.
+    /// The id of a single node's data directory; `None` for a cluster.
     node: Option<String>,
     /// The marker's previous text, kept until the marker is known to have `id`. Empty if there was no marker.
     previous: Option<String>,
@@ -72,7 +77,8 @@ impl Ownership {
 
 /// Makes the ledger of a single node forget the prefix of the cluster that it comes from.
 ///
-/// Must be called before the node creates a new cluster, which would otherwise be taken for the old cluster.
+/// Must be called before the node creates a new cluster. Otherwise the new cluster would be mistaken for the old
+/// cluster.
 ///
 /// # Errors
 /// If the ledger cannot be read or changed.
@@ -84,7 +90,8 @@ pub async fn forget_cluster(ledger: &dyn Ledger) -> Result<(), LedgerError> {
     }
 }
 
-/// Whether `marker` names another registry than that of the ledger. `node` is the id of a node that is in no cluster.
+/// Whether `marker` belongs to a different registry than the ledger in `view`. `node` is the id of a single node, or
+/// `None` for a member of a cluster.
 pub(in crate::bucket) fn is_foreign(
     view: &View,
     marker: &str,
@@ -109,7 +116,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Fails if [`Shared::confirm_ownership`] would, as far as that can be known without a change.
+    /// Predicts whether [`Shared::confirm_ownership`] would fail, as far as that is possible without changing anything.
     pub(in crate::bucket) async fn check(self: &Arc<Self>) -> Result<(), BucketFault> {
         let marker = self.marker().await?;
         // Report nothing while this member is behind: it may not know the current id.
@@ -117,11 +124,13 @@ impl Shared {
             return Ok(());
         }
         let row = self.ownership()?;
+        // The marker is missing although the ledger expects one.
         let is_unmarked = marker.is_empty() && row.as_ref().is_some_and(|row| !row.matches_marker(""));
         if !is_unmarked && !is_foreign(&self.view()?, &marker, self.single_node_id().as_deref())? {
             return Ok(());
         }
         let why = self.refusal(row.as_ref());
+        // Look for one of the ledger's blobs in the prefix, to tell a wrong prefix from a prefix with another owner.
         let blobs = self.view()?.blobs(None, SAMPLE_BLOBS).map_err(of_ledger)?;
         let stored = blobs.iter().find_map(|(digest, _)| Some((digest, self.stored(digest).ok()??)));
         Err(match stored {
@@ -156,14 +165,16 @@ impl Shared {
         Ok(self.access.marker_text().await?.unwrap_or_default().trim().to_owned())
     }
 
-    /// Records a new id, which the next [`Shared::confirm_ownership`] writes over `marker`.
+    /// Records a new id in the ledger. `marker` is the marker's current text, which the next
+    /// [`Shared::confirm_ownership`] replaces with the new id.
     async fn renew_id(&self, before: Option<&Ownership>, marker: String) -> Result<(), StoreError> {
         let id = format!("shared{}", hex_id(&*self.access.runtime.entropy, 16));
         let after = Ownership { id, node: self.single_node_id(), previous: Some(marker) };
         Ownership::replace(&*self.ledger, before, &after).await.map_err(of_ledger)
     }
 
-    /// Lets a single node that has used the prefix continue under a new id, or take it over if the marker was deleted.
+    /// Renews the id when a single node starts, provided that the node owns the prefix or the marker was deleted.
+    /// `is_leaving` says that the node is moving out of the prefix; the id is not renewed then.
     pub(in crate::bucket) async fn start(&self, is_leaving: bool) -> Result<(), StoreError> {
         let Some(node) = self.single_node_id() else { return Ok(()) };
         let Some(row) = self.ownership()? else { return Ok(()) };
@@ -173,13 +184,14 @@ impl Shared {
         let may_continue = marker.is_empty() || has_own_marker;
         if !is_leaving && may_continue {
             if marker.is_empty() {
-                // Postpone the sweep: a restored ledger does not know the newest objects, and they must stay until the
-                // operator had time to notice.
+                // Postpone the sweep, which deletes the objects that the ledger does not know. A restored ledger does
+                // not know the newest objects, and the operator needs time to notice that before they are deleted.
                 self.access.remove(&self.sweep_marker()).await?;
             }
             self.renew_id(Some(&row), marker).await?;
             return self.confirm_ownership(Duration::ZERO).await.map(drop);
         }
+        // The row was copied from a cluster or from another node, so make sure that it matches no marker.
         if !is_own {
             Ownership::replace(&*self.ledger, Some(&row), &Ownership::disowned()).await.map_err(of_ledger)?;
         }
@@ -189,8 +201,11 @@ impl Shared {
         Ok(())
     }
 
-    /// Transfers the prefix from a node to the cluster that it has created, before that node can leave again. Also
-    /// claims a new prefix after the cluster has left one, or else records that this prefix is still in use.
+    /// Transfers the prefix from a single node to the cluster that the node has created. This must happen before the
+    /// node can leave the cluster again.
+    ///
+    /// If a member has recorded that the cluster left its prefix, this claims the new prefix. If this member still uses
+    /// the old prefix, it deletes that record instead.
     pub(in crate::bucket) async fn follow_membership(&self) -> Result<(), StoreError> {
         let is_current_member = self.single_node_id().is_none() && self.ledger.check().is_ok();
         if !is_current_member {
@@ -207,8 +222,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Confirms that this ledger owns the prefix, and returns its id. A confirmation younger than `age_max` is reused.
-    /// Claims a prefix that was never used.
+    /// Confirms that this ledger owns the prefix, and returns the id in the marker. A confirmation younger than
+    /// `age_max` is reused. Claims a prefix that was never used.
     pub(in crate::bucket) async fn confirm_ownership(&self, age_max: Duration) -> Result<String, StoreError> {
         let clock = &self.access.runtime.clock;
         let confirmed = self.confirmed.lock().clone();
@@ -274,7 +289,8 @@ impl Shared {
         let bucket = &self.access.bucket;
         let prefix = &self.access.prefix;
         let mut blobs = bucket.list(Some(&Path::from(format!("{prefix}/blobs/sha256"))));
-        // Ignore objects without a generation: a member that starts writes one to test its key.
+        // Ignore objects whose names lack the generation suffix that blobs have in a shared prefix. A starting member
+        // writes such an object to test its credentials.
         while let Some(object) = blobs.try_next().await.map_err(failed)? {
             if parse_name(&object.location).is_some() {
                 return Ok(false);
@@ -283,6 +299,7 @@ impl Shared {
         Ok(metadata::list(&**bucket, prefix).await?.is_empty())
     }
 
+    /// The error message for a prefix that this registry does not own, with advice on how to fix that.
     fn refusal(&self, row: Option<&Ownership>) -> String {
         let prefix = &self.access.prefix;
         let marker = self.access.marker();

@@ -1,5 +1,10 @@
-//! The sweep deletes the objects in a shared prefix that garbage collection cannot know of: abandoned pushes, uploads
-//! that arrived after their deletion, and the unfinished deletions of members that are gone.
+//! The sweep deletes the objects in a cluster's shared bucket prefix that garbage collection cannot know of. They come
+//! from abandoned pushes, from uploads that arrived after their deletion, and from deletions that a lost member did not
+//! finish.
+//!
+//! Each object name ends in a random number, the generation. A row of the ledger (the metadata database) records the
+//! current generation of a blob, and when a push last claimed (announced) the blob. An object is deleted only after the
+//! ledger has retired its generation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +24,7 @@ impl Shared {
         Path::from(format!("{}/sweep", self.access.prefix))
     }
 
+    /// Deletes stray objects that are older than `grace`, at most once per `grace`. Returns how many were deleted.
     pub(in crate::bucket) async fn sweep_if_due(
         self: &Arc<Self>,
         grace: Duration,
@@ -34,20 +40,21 @@ impl Shared {
         let clock = &self.access.runtime.clock;
         let until_ms = clock.unix_ms().saturating_sub(u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
         let text = self.access.text(&marker).await?.unwrap_or_default();
-        // The first line is the end of the last sweep. The second is the last object that an unfinished sweep checked.
+        // The first line is the time at which the last sweep ended, or 0 during a sweep. The second line is the last
+        // object that an unfinished sweep checked.
         let (ended_ms, after) = text.split_once('\n').unwrap_or_default();
         let deleted = match ended_ms.parse::<u64>() {
             Ok(ended_ms) if ended_ms > until_ms && after.is_empty() => return Ok(0),
             Ok(_) => self.sweep_rows(until_ms).await? + self.sweep_objects(until_ms, after).await?,
-            // The first sweep is a whole period away.
+            // No sweep is recorded yet. Only record the time, so that the first sweep runs after `grace`.
             Err(_) => 0,
         };
         self.access.put(&marker, format!("{}\n", clock.unix_ms()).into()).await?;
         Ok(deleted)
     }
 
-    /// Deletes the blobs that no repository links and that this member does not list as orphans, unless they were
-    /// claimed after `until_ms`.
+    /// Deletes the blobs that no repository links, unless they were claimed after `until_ms`. Skips the blobs in this
+    /// member's list of orphans, which garbage collection handles.
     pub(super) async fn sweep_rows(self: &Arc<Self>, until_ms: u64) -> Result<u64, StoreError> {
         let mut after = None;
         let mut deleted = 0;
@@ -77,7 +84,8 @@ impl Shared {
         }
     }
 
-    /// Deletes the objects after the name `after` that were written until `until_ms` and whose generation is not current.
+    /// Deletes the objects whose generation is not current and that were written no later than `until_ms`. The listing
+    /// starts after the object name `after`.
     pub(super) async fn sweep_objects(&self, until_ms: u64, after: &str) -> Result<u64, StoreError> {
         let bucket = &self.access.bucket;
         let prefix = &self.access.prefix;
@@ -106,7 +114,7 @@ impl Shared {
             let mut strays = Vec::new();
             for ObjectMeta { location, last_modified, .. } in page {
                 let Some((digest, generation)) = parse_name(&location) else { continue };
-                // Another registry may have its prefix below this one.
+                // Compare the full path, because another registry may have its prefix below this prefix.
                 let name = location.as_ref().rsplit_once('.').map(|(name, _)| name);
                 let is_own = [access.blob(&digest), access.chain(&digest)]
                     .iter()
@@ -123,7 +131,8 @@ impl Shared {
         };
         let strays = self.access.runtime.blocking("sweep a bucket", find).await?.map_err(of_ledger)?;
         let (places, objects): (Vec<_>, Vec<_>) = strays.into_iter().unzip();
-        // This member may be behind, so the log decides.
+        // Retire the generations through the cluster's log, because this member's view may be outdated. The 0 means
+        // that no claim counts as abandoned.
         let is_gone = self.retire(objects, 0).await?;
         let places: Vec<_> =
             places.into_iter().zip(is_gone).filter_map(|(place, gone)| gone.then_some(place)).collect();

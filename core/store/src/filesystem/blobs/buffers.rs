@@ -8,20 +8,21 @@ use parking_lot::Mutex;
 
 use crate::blob::{READ_BYTES_FIRST, READ_BYTES_MAX};
 
-/// Smaller reads get their own buffer, so that a few bytes do not hold 32 KiB.
+/// A read below this size gets a buffer of its exact size, so that a few bytes do not occupy a pooled buffer of 32 KiB.
 const OWN_BELOW_BYTES: usize = 16 * 1024;
 
-/// The bytes of unused buffers that are kept for each size: 8 MiB in total, enough for 64 readers between two reads.
+/// The maximum bytes of unused buffers in each of the two pools. The total of 8 MiB is enough for 64 readers that are
+/// between two reads.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
-/// Unused buffers of two sizes.
+/// Two pools of unused buffers: small buffers have `READ_BYTES_FIRST` bytes, and large buffers `READ_BYTES_MAX`.
 #[derive(Default)]
 pub(crate) struct Buffers {
     small: Mutex<Vec<Vec<u8>>>,
     large: Mutex<Vec<Vec<u8>>>,
 }
 
-/// The filled part of a buffer. The buffer is returned when the last user drops the bytes.
+/// The filled part of a buffer. The buffer goes back to its pool when the last user drops the bytes.
 struct Filled {
     buffer: Vec<u8>,
     length: usize,
@@ -49,8 +50,10 @@ impl Buffers {
         if size == READ_BYTES_FIRST { &self.small } else { &self.large }
     }
 
-    /// Lets `fill` write up to `max` bytes, at most [`READ_BYTES_MAX`], into a buffer, and returns the written bytes.
-    /// `None` if `fill` returns `None`. The buffer may contain old bytes.
+    /// Passes a buffer of `max` bytes to `fill`, and returns the bytes that `fill` wrote. `None` if `fill` returns
+    /// `None`.
+    ///
+    /// `max` must not exceed [`READ_BYTES_MAX`]. The buffer may contain old bytes.
     pub(crate) fn fill(
         self: &Arc<Self>,
         max: usize,
@@ -68,7 +71,7 @@ impl Buffers {
         let size = if max <= READ_BYTES_FIRST { READ_BYTES_FIRST } else { READ_BYTES_MAX };
         let kept = self.of(size).lock().pop();
         let buffer = kept.unwrap_or_else(|| vec![0; size]);
-        // From here on the buffer is returned when this is dropped.
+        // From here on, dropping `filled` returns the buffer to its pool.
         let mut filled = Filled { buffer, length: 0, buffers: self.clone() };
         let Some(length) = fill(&mut filled.buffer[..max])? else { return Ok(None) };
         assert!(length <= max, "no more was filled than there was room");

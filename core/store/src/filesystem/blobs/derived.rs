@@ -1,8 +1,9 @@
-//! The derived file of a blob: a cache of its verification. It has the identity (inode, size and change time) of the
-//! blob's file when it was last hashed, and the chain list that verifies single pieces.
+//! The derived file of a blob caches the result of verifying the blob. It records the identity (inode, size and change
+//! time) that the blob's file had when it was last hashed. It also holds the chain list: the SHA-256 states that verify
+//! single pieces of the blob.
 //!
-//! It is optional: it is written without sync, and a blob is hashed again if it is missing or does not match. Layout,
-//! version 1, integers little-endian:
+//! The derived file is optional, so it is written without a sync. If it is missing or does not match, the blob is
+//! hashed again. Layout, version 1, integers little-endian:
 //!
 //! ```text
 //! 4   "dkc1"
@@ -27,7 +28,7 @@ use crate::filesystem::layout::Layout;
 /// The first bytes of a derived file.
 const MAGIC: &[u8; 4] = b"dkc1";
 
-/// The length without the states; digests have up to 135 bytes (sha512).
+/// The maximum length of the file without its states. Digests have up to 135 bytes (sha512).
 const FRAME_BYTES_MAX: usize = 4 + 1 + 255 + 8 + 8 + 16 + 4 + 4;
 
 /// What is stored about a verified blob.
@@ -39,7 +40,8 @@ pub(crate) struct Derived {
     pub(crate) list: Option<ChainList>,
 }
 
-/// Whether a derived file is worthwhile: hashing less than a piece takes no longer than reading it.
+/// Whether a blob is large enough to get a derived file. Hashing a blob of one piece takes no longer than reading a
+/// derived file.
 pub(crate) fn is_worth_it(size: u64) -> bool {
     size > PIECE_BYTES_MIN
 }
@@ -55,7 +57,7 @@ pub(crate) fn read(disk: &dyn Disk, layout: &Layout, digest: &Digest, size: u64)
     decode(&bytes, digest)
 }
 
-/// Writes a derived file, neither durably nor atomically: the checksum reveals incomplete ones.
+/// Writes a derived file, neither durably nor atomically: the checksum reveals an incomplete file.
 pub(crate) fn write(disk: &dyn Disk, layout: &Layout, digest: &Digest, derived: &Derived) -> io::Result<()> {
     if !is_worth_it(derived.identity.size) {
         return Ok(());
@@ -90,7 +92,7 @@ pub(crate) fn encode(digest: &Digest, derived: &Derived) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a derived file; `None` if it is invalid or of another digest.
+/// Decodes a derived file; `None` if it is invalid or belongs to another digest.
 pub(crate) fn decode(bytes: &[u8], digest: &Digest) -> Option<Derived> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {

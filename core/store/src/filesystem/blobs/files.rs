@@ -1,4 +1,8 @@
 //! The files of blobs: opens them, remembers which were verified, and moves damaged ones to quarantine.
+//!
+//! A verification holds as long as the file keeps its identity: its inode, size and change time. The result is also
+//! saved in a *derived file*, together with the blob's chain list (the SHA-256 states that verify single pieces of the
+//! blob).
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, ErrorKind};
@@ -17,7 +21,8 @@ use crate::chain::ChainList;
 use crate::error::StoreError;
 use crate::filesystem::context::Context;
 
-/// The number of locks, which all digests share: enough that 64 concurrent pushes rarely share one.
+/// The number of locks over which all digests are spread. It is large enough that 64 concurrent pushes rarely share a
+/// lock.
 const DIGEST_LOCKS: usize = 1024;
 
 /// The files of all blobs.
@@ -97,7 +102,7 @@ impl BlobFiles {
         derived::read(self.context.disk(), &self.context.layout, &file.digest, file.size)?.list
     }
 
-    /// Stores that the file of `digest` was verified. Blocks.
+    /// Records that the file of `digest` was verified. Blocks.
     pub(crate) fn remember(&self, digest: &Digest, identity: Stat, list: Option<ChainList>) {
         self.verified.insert(digest.clone(), identity);
         // A failure is harmless: without the derived file, the blob is hashed again after a restart.
@@ -126,8 +131,8 @@ impl BlobFiles {
         Ok(())
     }
 
-    /// Deletes the file of `digest`, also one in quarantine; returns the freed bytes. The caller has the lock of the
-    /// digest. Blocks.
+    /// Deletes the file of `digest` and its quarantined file, if any, and returns the freed bytes. The caller has the
+    /// lock of the digest. Blocks.
     pub(crate) fn remove(&self, digest: &Digest) -> io::Result<u64> {
         let disk = self.context.disk();
         let layout = &self.context.layout;
@@ -140,8 +145,8 @@ impl BlobFiles {
         Ok(bytes)
     }
 
-    /// Moves the file of `digest` to quarantine if it is still the damaged one. The caller has the lock of the digest.
-    /// Blocks.
+    /// Moves the file of `digest` to quarantine if the file still has the identity `damaged`. The caller has the lock
+    /// of the digest. Blocks.
     pub(crate) fn quarantine(&self, digest: &Digest, damaged: Stat) -> io::Result<()> {
         let disk = self.context.disk();
         let layout = &self.context.layout;

@@ -1,5 +1,9 @@
-//! An open blob file and which of its bytes are verified. All methods block, except [`OpenFile::read_cached`] and those
-//! in `sending`.
+//! An open blob file, with a record of which of its bytes are verified. All methods block, except
+//! [`OpenFile::read_cached`] and the methods in the module `sending`.
+//!
+//! A file is verified either by hashing all of it, or piece by piece with its chain list. The chain list holds the
+//! SHA-256 state between each two pieces. A change of the file is detected by its identity: its inode, size and change
+//! time.
 
 use std::collections::HashMap;
 use std::io;
@@ -15,7 +19,7 @@ use crate::chain::{ChainList, piece_bytes};
 use crate::filesystem::reading::each_chunk;
 use crate::progress::RunningHashes;
 
-/// The open files of a store, so that all readers of a blob share one.
+/// The open files of a store, so that all readers of a blob share one `OpenFile`.
 #[derive(Default)]
 pub(crate) struct OpenFiles(Mutex<HashMap<Digest, Weak<OpenFile>>>);
 
@@ -56,7 +60,7 @@ pub(crate) struct OpenFile {
     known: Mutex<Known>,
     /// Held while the file is verified, so that other readers wait for the result.
     pub(crate) verifying: Arc<tokio::sync::Mutex<()>>,
-    /// The list of open files, which this one leaves when it is dropped.
+    /// The list of open files. This file removes itself from the list when it is dropped.
     listed: Arc<OpenFiles>,
     buffers: Arc<Buffers>,
 }
@@ -74,7 +78,7 @@ enum Verdict {
     Damaged,
     /// There is a chain list to verify pieces with; the flags tell which ones were verified.
     Pieces(Arc<ChainList>, Vec<bool>),
-    /// A piece does not match the chain list.
+    /// A piece does not match the chain list. Either the file or the list may be wrong.
     Doubtful,
     /// The file has changed since it was opened.
     Changed,
@@ -86,7 +90,8 @@ enum Verdict {
 pub(crate) enum ReadResult {
     /// Verified bytes.
     Verified(Bytes),
-    /// Verified bytes of the last unverified piece: now the whole file is verified, with this list.
+    /// Verified bytes of the piece that completed the verification of the file, with the file's identity and chain
+    /// list.
     Completed(Bytes, Stat, Arc<ChainList>),
     /// Nothing is known, and there is no chain list.
     Unknown,
@@ -107,8 +112,8 @@ pub(crate) enum Verification {
 }
 
 impl OpenFile {
-    /// Wraps an open file. `verified` says that it was verified with this `identity` before; otherwise `list` is used
-    /// to verify it.
+    /// Wraps an open file. `verified` says that the file was already verified while it had this `identity`. Otherwise
+    /// `list` is used to verify the file.
     pub(crate) fn new(
         digest: Digest,
         file: Arc<dyn DiskFile>,
@@ -155,12 +160,13 @@ impl OpenFile {
         if bytes.is_empty() {
             return None;
         }
-        // Checked after the read, so that a change before it is noticed.
+        // Check the identity after the read, so that any change up to the end of the read is noticed.
         let is_unchanged = self.file.stat().ok()? == identity;
         is_unchanged.then_some(bytes)
     }
 
-    /// Bytes from `offset`, up to `max`, and at most to the end of a piece that has to be verified first.
+    /// Reads up to `max` bytes from `offset`. While the file is verified piece by piece, a read stops at the end of its
+    /// piece.
     pub(crate) fn read(&self, offset: u64, max: usize) -> io::Result<ReadResult> {
         self.notice_change()?;
         if let Some((identity, max)) = self.verified_prefix(offset, max) {
@@ -183,7 +189,8 @@ impl OpenFile {
         self.read_piece(identity, &list, offset, max)
     }
 
-    /// Begins to verify a changed file again with `list`, which must be of its size.
+    /// Begins to verify a changed file again with `list`, provided that the file's size is unchanged and matches the
+    /// list.
     pub(crate) fn restart_verification(&self, list: ChainList) {
         let mut known = self.known();
         if matches!(known.verdict, Verdict::Changed)
@@ -213,7 +220,8 @@ impl OpenFile {
         Ok(self.finish_verification(before, &progress))
     }
 
-    /// Compares the digest of the whole file, which had the identity `identity` while it was read.
+    /// Compares the hash in `progress` with the blob's digest, and records the verdict. `identity` is the identity that
+    /// the file had while it was hashed.
     pub(crate) fn finish_verification(&self, identity: Stat, progress: &RunningHashes) -> Verification {
         let algorithm = self.digest.algorithm();
         let verified = progress.digest(algorithm).as_ref() == Some(&self.digest);
@@ -222,7 +230,7 @@ impl OpenFile {
         if !verified {
             return Verification::Damaged;
         }
-        // A chain list only leads to a SHA-256 digest.
+        // A chain list can verify only a SHA-256 digest.
         let list = if algorithm == Algorithm::Sha256 { progress.chain() } else { None };
         Verification::Verified(identity, list)
     }
@@ -236,11 +244,12 @@ impl OpenFile {
         Ok(progress)
     }
 
-    /// A new hash for this file.
+    /// A new hasher for the algorithm of this blob's digest.
     pub(crate) fn progress(&self) -> RunningHashes {
         RunningHashes::new(Some(self.digest.algorithm()))
     }
 
+    /// Verifies the piece that contains `offset`, and returns up to `max` of its bytes from `offset` on.
     fn read_piece(
         &self,
         identity: Stat,
@@ -282,7 +291,8 @@ impl OpenFile {
         Ok(ReadResult::Verified(wanted.into()))
     }
 
-    /// The verified part at the beginning of a range, and the identity of the file.
+    /// The identity of the file, and how many of the `max` bytes from `offset` are verified. `None` if the byte at
+    /// `offset` is not verified.
     pub(super) fn verified_prefix(&self, offset: u64, max: usize) -> Option<(Stat, usize)> {
         let known = self.known();
         match &known.verdict {

@@ -1,4 +1,7 @@
 //! Reading a blob, with verification of everything that is returned.
+//!
+//! A file is verified either by hashing all of it, or piece by piece with its chain list (the SHA-256 states between
+//! the pieces). The result holds as long as the file keeps its identity: its inode, size and change time.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -19,7 +22,7 @@ use crate::progress::RunningHashes;
 /// is hashed while it is read, so that the client does not wait for minutes.
 const HASH_FIRST_BYTES_MAX: u64 = 128 << 20;
 
-/// A reader of a blob, shared by its clones.
+/// The reader behind a `Blob`. All clones of the `Blob` share it.
 pub(crate) struct Reader(Arc<Inner>);
 
 struct Inner {
@@ -28,7 +31,8 @@ struct Inner {
     hashed: Mutex<Option<HashedRead>>,
 }
 
-/// The state of a blob that is hashed while it is read in order. The last bytes are held back.
+/// The state of a blob that is hashed while it is read in order. The last bytes are returned only if the digest
+/// matches.
 struct HashedRead {
     identity: Stat,
     progress: RunningHashes,
@@ -77,6 +81,7 @@ impl BlobRead for Reader {
             return read;
         }
         let inner = self.0.clone();
+        // The blob is damaged, so move its file to quarantine.
         let digest_lock = inner.files.lock(&inner.file.digest).await;
         let put_aside = runtime.blocking("put a damaged blob aside", move || {
             let _digest_lock = digest_lock;
@@ -111,6 +116,7 @@ impl Inner {
             }
             ReadResult::Changed | ReadResult::Doubtful | ReadResult::Damaged => {}
         }
+        // No verified bytes are available, so hash the whole file and then read again.
         self.conclude(self.file.verify()?)?;
         match self.file.read(offset, max)? {
             ReadResult::Verified(bytes) => Ok(bytes),
@@ -118,7 +124,8 @@ impl Inner {
         }
     }
 
-    /// Reads and hashes in order. `None` if this reader does not read in order, or the blob is small.
+    /// Reads the next bytes and adds them to the running hash. Returns `None` if the whole file must be hashed first:
+    /// the read is out of order, the blob is small, or the file has changed.
     fn read_while_hashing(&self, offset: u64, max: usize) -> Result<Option<Bytes>, StoreError> {
         let mut slot = self.hashed.lock();
         let mut hash = match slot.take() {
@@ -141,6 +148,7 @@ impl Inner {
         Ok(Some(bytes))
     }
 
+    /// Records a successful verification, or returns the error for a damaged blob.
     fn conclude(&self, verification: Verification) -> Result<(), StoreError> {
         match verification {
             Verification::Verified(identity, list) => {

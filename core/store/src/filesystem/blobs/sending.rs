@@ -6,12 +6,15 @@ use std::os::fd::BorrowedFd;
 use super::open_file::OpenFile;
 use crate::blob::Sent;
 
-/// The distance between the samples that tell whether a range is in memory: twice what Linux reads ahead by default
-/// (`read_ahead_kb`). A sample costs about 1% of sending as many bytes.
+/// The distance between the one-byte reads (samples) that test whether a range is in the page cache.
+///
+/// It is twice what Linux reads ahead by default (`read_ahead_kb`). One sample costs about 1% of the time that sending
+/// this many bytes takes.
 const SAMPLE_EVERY_BYTES: usize = 256 * 1024;
 
 impl OpenFile {
-    /// As [`Blob::sendable`](crate::Blob::sendable).
+    /// How many of the `max` bytes from `offset` are verified and seem to be in memory. See
+    /// [`Blob::sendable`](crate::Blob::sendable).
     pub(crate) fn sendable(&self, offset: u64, max: usize) -> usize {
         match self.verified_prefix(offset, max) {
             Some((_, max)) if self.is_in_memory(offset, max) => max,
@@ -19,7 +22,7 @@ impl OpenFile {
         }
     }
 
-    /// As [`Blob::try_send`](crate::Blob::try_send).
+    /// Sends up to `max` verified bytes from `offset`. See [`Blob::try_send`](crate::Blob::try_send).
     pub(crate) fn try_send(
         &self,
         socket: BorrowedFd<'_>,
@@ -28,7 +31,8 @@ impl OpenFile {
     ) -> io::Result<Option<Sent>> {
         let Some((identity, max)) = self.verified_prefix(offset, max) else { return Ok(None) };
         let is_same = || self.file.stat().is_ok_and(|now| now == identity);
-        // Sent bytes cannot be taken back, so the file is checked before and after.
+        // Check before and after sending that the file has not changed since its verification, because sent bytes
+        // cannot be taken back.
         if !is_same() {
             return Ok(None);
         }

@@ -3,7 +3,8 @@
 use dockless_oci::digest::Digest;
 use dockless_runtime::{Lru, Stat};
 
-/// The maximum number of entries, about 4 MiB. An evicted entry is read again from the blob's derived file.
+/// The maximum number of entries, which together take about 4 MiB. An evicted entry is read again from the file in
+/// which the store saves each blob's verification.
 const FILES_MAX: usize = 16_384;
 
 /// An LRU cache of the identities that files had when they were verified.

@@ -8,11 +8,12 @@ use crate::upload::{UploadId, UploadStatus};
 pub(crate) struct LiveStatus {
     /// The status when the upload was loaded; the current offset and time are in the fields below.
     begun: UploadStatus,
-    /// Counts how often the upload was taken over: writers with a lower number are refused.
+    /// Increases each time the current writers are fenced (locked out). A writer with an older generation is refused.
     generation: AtomicU64,
     offset: AtomicU64,
+    /// When the upload was last written to, in milliseconds since 1970.
     touched_ms: AtomicU64,
-    /// Whether the data was checked, so that the offset is correct.
+    /// Whether the offset is known to be correct. An upload from before a restart must have its data checked first.
     is_checked: AtomicBool,
 }
 

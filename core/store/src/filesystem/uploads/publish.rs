@@ -9,7 +9,8 @@ use crate::filesystem::blobs::files::BlobFiles;
 use crate::filesystem::context::Context;
 use crate::filesystem::prepare::Shards;
 
-/// Renames the sealed data and syncs the directory. The caller holds the lock of the digest. Blocks.
+/// Renames the data file of a sealed (verified and synced) upload to the path of its blob, and syncs the blob's
+/// directory. The caller holds the lock of the digest. Blocks.
 pub(crate) fn publish(
     files: &BlobFiles,
     shards: &Shards,
@@ -24,7 +25,7 @@ pub(crate) fn publish(
     }
     let list = work.chain(digest);
     shards.ensure(context, digest)?;
-    // A verified blob is kept, so that its readers are not disturbed.
+    // If a verified file of this blob already exists, keep that file, so that its readers are not disturbed.
     let replaces = !files.has_verified(digest)?;
     if replaces {
         context

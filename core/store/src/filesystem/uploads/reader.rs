@@ -28,7 +28,8 @@ impl BlobRead for UploadReader {
     }
 
     fn sendable(&self, offset: u64, max: usize) -> usize {
-        // One sample is enough: the oldest bytes leave the page cache first.
+        // Test only the first byte. The oldest bytes leave the page cache first, so the later bytes are probably cached
+        // too.
         if matches!(self.file.read_cached_at(&mut [0], offset), Ok(Some(1))) { max } else { 0 }
     }
 
