@@ -19,14 +19,16 @@ use crate::message::{self, Answer, REPORT_EVERY, Request};
 /// The name of the jobs that check the blobs before a removal, or wait for such a check.
 pub const REMOVAL_JOB: &str = "check before the removal of a member";
 
-/// How long a member may send neither a report nor its answer. Earlier releases send no reports.
+/// How long a member may send neither a report nor its answer. Members with an earlier release send no progress
+/// reports.
 const SILENCE_MAX: Duration = Duration::from_secs(52);
 
-/// How long a check may go without finding or copying a blob. A bucket is retried for a minute, and may then be silent
-/// for two.
+/// How long a check may go without finding or copying a blob. A request to object storage is retried for a minute, and
+/// may then get no response for two more minutes.
 const STALL_MAX: Duration = Duration::from_secs(300);
 
-/// A check that takes longer is slow: its result is remembered, and the blobs of later pushes are checked afterwards.
+/// A check that takes longer than this is slow. Its result is remembered, so that the next check covers only the blobs
+/// that were pushed in the meantime.
 pub(crate) const SLOW: Duration = Duration::from_secs(15);
 
 /// How long the result of a slow check is remembered.
@@ -55,7 +57,7 @@ impl BlobCopies {
         Err(MemberError::TooFewReplicas(complete.len()))
     }
 
-    /// Fails unless a member confirms that it holds every blob of the entries up to `applied`.
+    /// Fails unless a member confirms that it holds every blob of the raft log entries up to `applied`.
     async fn confirm_complete(&self, id: u64, node: &Node, applied: u64) -> Result<(), MemberError> {
         let request = Request::HoldAll { applied, reports: true };
         if id == self.member.id {
@@ -64,7 +66,7 @@ impl BlobCopies {
         if self.member.understands(id, &request) {
             return self.execute_with_reports(node, &request).await;
         }
-        // An earlier release cannot run the check, so its status has to do.
+        // An earlier release cannot run the check, so rely on the status that the member reports.
         match self.member.status_of(node).await {
             Some(seen) if seen.applied >= applied && seen.missing == 0 => Ok(()),
             _ => Err(MemberError::NotReady("it is away, or still copies blobs")),
@@ -103,7 +105,8 @@ impl BlobCopies {
         }
     }
 
-    /// Runs the work of a request, and meanwhile reports the progress of the check to `sender`.
+    /// Runs the work of a request, and meanwhile reports the progress of the check to `sender`, the node that sent the
+    /// request. With `None`, sends no reports.
     pub(crate) async fn reporting<T>(
         &self,
         sender: Option<&mut PeerStream>,
@@ -115,6 +118,7 @@ impl BlobCopies {
                 return done;
             }
             let jobs = self.member.runtime.jobs.list();
+            // If several checks are running, report the one with the least progress.
             let done = jobs.iter().filter(|job| job.name == REMOVAL_JOB).map(|job| job.done).min();
             // Finish the work even if the sender is gone: its next attempt can use the result.
             if message::send(stream, &Answer::Checking(done.unwrap_or(0)), &[]).await.is_err() {
@@ -123,7 +127,8 @@ impl BlobCopies {
         }
     }
 
-    /// Checks that the file of every blob and every chunk of volumes is here, and copies those that are not.
+    /// Checks that this node has every blob and every chunk of the volumes. Copies the missing files from other
+    /// members.
     pub(crate) async fn hold_all(&self) -> Result<(), MemberError> {
         if let Some(engine) = self.member.volumes.engine()
             && self.volume_raft.has_volume_group()
@@ -134,6 +139,7 @@ impl BlobCopies {
         let clock = &*self.member.runtime.clock;
         let job = self.member.runtime.job(REMOVAL_JOB);
         let began = clock.monotonic();
+        // `slow_check` holds the time at which the last slow check ended, and the last log entry that it covered.
         let recent = slow_check.filter(|(at, _)| began.saturating_sub(*at) < SLOW_CHECK_VALID);
         let mut holding = self.hold_blobs(recent.map(|(_, index)| index), &job).boxed();
         let index = loop {
@@ -152,8 +158,10 @@ impl BlobCopies {
         Ok(())
     }
 
-    /// Finds or copies all blobs, or those that were linked after the entry `checked`. Returns the last entry that is
-    /// covered.
+    /// Makes sure that this node has all blobs, and returns the last log entry that the check covers.
+    ///
+    /// With `checked`, looks only at the blobs that were linked into a repository after that entry, if they are still
+    /// known.
     async fn hold_blobs(&self, checked: Option<u64>, job: &Job) -> Result<u64, MemberError> {
         let view = self.member.replica.view();
         let index = view.index();

@@ -1,10 +1,12 @@
-//! Tracks whether this member keeps up with a quorum of its cluster, from the answers that it got recently.
+//! Tracks whether this member keeps up with a quorum of its cluster. The evidence is the leader's recent answers, and
+//! the surveys, in which this member asks all other members for their status.
 //!
-//! A member takes changes only while it is [`Following::Current`]. That needs a proof within [`AGREED_WITHIN`], so a
-//! member that is cut off refuses changes by itself, without being told.
+//! A member accepts changes only while it is [`Following::Current`]. To be current, it must have caught up with the
+//! leader within the last [`AGREED_WITHIN`]. So a member that is cut off refuses changes by itself, without being told.
 //!
-//! Example: a member loses its network. Three seconds later it has `NoQuorum`. When the network returns, the leader
-//! answers, and the member is `Behind` until it has applied what the leader had committed. Then it is `Current` again.
+//! Example: a member loses its network. Three seconds later its state is `NoQuorum`. When the network returns, the
+//! leader answers, and the member is `Behind` until it has applied what the leader had committed. Then it is `Current`
+//! again.
 
 use std::time::Duration;
 
@@ -13,16 +15,17 @@ use parking_lot::Mutex;
 /// How long a member counts as current after it last caught up with its leader. An election takes about a second.
 pub(crate) const AGREED_WITHIN: Duration = Duration::from_secs(3);
 
-/// If other members accept changes in this many surveys in a row, and this member does not, timing is not the cause.
+/// This member counts as overtaken after this many surveys in a row in which other members accept changes and it does
+/// not. A shorter run can be an accident of timing.
 const OVERTAKEN_AFTER_SURVEYS: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Following {
     /// A moment ago, this member had applied everything that a leader with a quorum had committed.
     Current,
-    /// The cluster takes changes, and this member does not keep up.
+    /// The cluster accepts changes, and this member does not keep up.
     Behind,
-    /// This member knows of no member that takes changes.
+    /// This member knows of no member that accepts changes.
     NoQuorum,
 }
 
@@ -36,7 +39,7 @@ struct State {
     agreed_at: Option<Duration>,
     /// Whether a leader with a quorum answered the last status request.
     sees_leader: bool,
-    /// The surveys in a row in which another member took changes, and this one did not.
+    /// The number of surveys in a row in which another member accepted changes, and this member did not.
     surveys_behind: u64,
     /// Before its first survey, a node does not know whether it was removed.
     has_surveyed: bool,
@@ -59,11 +62,12 @@ impl Contact {
         sees_leader || self.is_overtaken()
     }
 
-    /// Whether other members have taken changes for some seconds, while this one could not.
+    /// Whether other members have accepted changes for several seconds, while this member could not.
     pub(crate) fn is_overtaken(&self) -> bool {
         self.0.lock().surveys_behind >= OVERTAKEN_AFTER_SURVEYS
     }
 
+    /// Records that this member has caught up with a leader that has a quorum.
     pub(crate) fn note_agreement(&self, now: Duration) {
         self.0.lock().agreed_at = Some(now);
     }
@@ -73,7 +77,7 @@ impl Contact {
         self.0.lock().sees_leader = sees_leader;
     }
 
-    /// Records whether another member takes changes, while this one does not.
+    /// Records the result of a survey: whether another member accepts changes while this member does not.
     pub(crate) fn note_answers(&self, is_behind: bool) {
         let mut state = self.0.lock();
         state.surveys_behind = if is_behind { state.surveys_behind + 1 } else { 0 };

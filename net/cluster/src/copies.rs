@@ -1,5 +1,8 @@
 //! Replicates blobs: every member holds every blob, and by default a push is acknowledged when a majority holds its
 //! blobs.
+//!
+//! A blob is *linked* when the registry's metadata lists it in a repository. The metadata changes through the numbered
+//! entries of the raft log. A blob counts as damaged if its file is corrupt, or if no member can send it.
 
 mod confirmation;
 mod file_check;
@@ -29,10 +32,10 @@ use crate::raft_member::RaftMember;
 use crate::settings::Acknowledge;
 use crate::volumes::VolumeRaft;
 
-/// Blobs that are copied at the same time.
+/// The number of blobs that are copied at the same time.
 const AT_ONCE: usize = 4;
 
-/// Digests in one request to another node.
+/// The maximum number of digests in one request that makes another node copy blobs.
 const HELD_AT_ONCE: usize = 1_000;
 
 /// How long a push waits for other nodes to copy its blobs.
@@ -44,7 +47,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The retry interval for blobs that no node could send, or that were found damaged.
 const MISSING_RETRY: Duration = Duration::from_secs(5);
 
-/// A blob in so many repositories is assumed to be needed.
+/// A blob that is linked in at least this many repositories is assumed to be needed.
 const HOLDERS_CHECKED_MAX: usize = 100;
 
 /// Whether a member has the blobs of a push.
@@ -54,9 +57,10 @@ enum Held {
     DiskFull,
 }
 
-/// Copies the blobs of each push, and those that a [`file_check`] has left.
+/// Copies the blobs of each push to this node, and retries the blobs that a [`file_check`] could not copy.
 pub(crate) async fn run(copies: Arc<BlobCopies>) {
     let member = &copies.member;
+    // Wait until the registry has started.
     while member.content.get().is_none() {
         member.pause(Duration::from_millis(50)).await;
         if member.stopping.is_requested() {
@@ -83,13 +87,14 @@ pub(crate) async fn run(copies: Arc<BlobCopies>) {
         drop(view);
         after = Some(until);
 
-        // Copy them and the damaged blobs, and publish the progress.
+        // Copy the missing and the damaged blobs, and publish the progress.
         missing.extend(copies.damaged().into_iter().filter(|digest| copies.is_needed(digest)));
         member.backlog.missing.store(missing.len() as u64, Ordering::Relaxed);
         missing = copies.copy_all(missing, None).await;
         member.filling.lacks_only_lost_blobs.store(missing.is_subset(&copies.damaged()), Ordering::Relaxed);
         member.backlog.missing.store(missing.len() as u64, Ordering::Relaxed);
         copies.note_uncopied(&missing);
+        // `compared` is the last entry whose blobs are counted in `missing`. It stays 0 while a file check runs.
         if check.is_none() {
             member.backlog.compared.store(until, Ordering::Relaxed);
         }
@@ -107,7 +112,8 @@ pub(crate) async fn run(copies: Arc<BlobCopies>) {
     }
 }
 
-/// Waits for a check, if there is one, and removes it. `None` if it has ended without a result.
+/// Waits for the file check to end, and clears `check`. Returns the blobs that it could not copy, or `None` if it ended
+/// without a result. Never returns if no check is running.
 async fn end_of(check: &mut Option<FileCheck>) -> Option<BTreeSet<Digest>> {
     let Some(running) = check.as_mut() else { return std::future::pending().await };
     let uncopied = running.await.ok();
@@ -140,23 +146,23 @@ pub(crate) struct BlobCopies {
 }
 
 impl BlobCopies {
-    /// Whether the bucket that the members share has a blob, so that none of them needs a copy.
+    /// Whether the blob is in object storage that all members share. In that case no member needs its own copy.
     pub(crate) fn shares(&self, digest: &Digest) -> bool {
         self.member.content.get().is_some_and(|content| content.blobs.sharing(digest) == Sharing::Stored)
     }
 
-    /// The blobs whose files are damaged here, and those that no member could give.
+    /// The blobs whose files are damaged here, and those that no member could send.
     pub(crate) fn damaged(&self) -> BTreeSet<Digest> {
         let Some(content) = self.member.content.get() else { return BTreeSet::new() };
         content.registry.stored().damaged_blobs().into_iter().collect()
     }
 
-    /// Whether a manifest may reference a blob.
+    /// Whether a manifest references the blob. In doubt, the answer is `true`.
     pub(crate) fn is_needed(&self, digest: &Digest) -> bool {
         let view = self.member.replica.view();
-        let Ok(holders) = view.blob_holders(digest, None, HOLDERS_CHECKED_MAX) else { return true };
-        holders.len() == HOLDERS_CHECKED_MAX
-            || holders.iter().any(|repository| view.referenced_by(repository, digest) != Ok(None))
+        let Ok(linked_in) = view.blob_holders(digest, None, HOLDERS_CHECKED_MAX) else { return true };
+        linked_in.len() == HOLDERS_CHECKED_MAX
+            || linked_in.iter().any(|repository| view.referenced_by(repository, digest) != Ok(None))
     }
 
     /// Records whether a round of copying has left a needed blob uncopied. Damaged blobs are reported separately.
@@ -194,8 +200,8 @@ impl BlobCopies {
         };
         match copied {
             Ok(()) => None,
-            // Do not retry: the blob of an unfinished push has gone with its node. A client that needs it pushes it
-            // again.
+            // Do not retry: the blob belongs to an unfinished push, and was lost with the node that received it. A
+            // client that needs the blob pushes it again.
             Err(_) if !self.is_needed(&digest) && self.damaged().contains(&digest) => None,
             Err(why) => {
                 tracing::debug!(%digest, %why, "cannot replicate a blob to this node; retrying later");
@@ -205,8 +211,8 @@ impl BlobCopies {
     }
 
     async fn copy(&self, digest: &Digest) -> Result<(), MemberError> {
-        let holders = self.member.replica.view().blob_holders(digest, None, 1)?;
-        match holders.into_iter().next() {
+        let repositories = self.member.replica.view().blob_holders(digest, None, 1)?;
+        match repositories.into_iter().next() {
             Some(repository) => self.hold(&repository, std::slice::from_ref(digest)).await,
             None => Ok(()),
         }
@@ -221,7 +227,7 @@ impl BlobCopies {
         let registry = &self.member.content.get().ok_or(MemberError::STARTING)?.registry;
         let hold = async |digest: &Digest| {
             let held = registry.replicas().hold_blob(repository, digest).await;
-            // No member has it, so clients must be told to push it again.
+            // If no member has a linked blob, report it as damaged, so that clients push it again.
             if held == Err(Error::BlobUnknown)
                 && matches!(self.member.replica.view().blob(repository, digest), Ok(Some(_)))
             {
@@ -237,7 +243,7 @@ impl BlobCopies {
         Ok(())
     }
 
-    /// The blobs of a manifest that its repository has.
+    /// Returns those blobs of a manifest that are linked in the manifest's repository.
     async fn linked_blobs(&self, put: &PutManifest) -> Result<Vec<Digest>, LedgerError> {
         let references = put.facts.references.iter();
         let blobs =
@@ -267,7 +273,8 @@ impl BlobCopies {
         linked()
     }
 
-    /// Waits until the blobs of a manifest are on a majority of the nodes, also those that the client did not upload.
+    /// Waits until the blobs of a manifest are on a majority of the nodes. This includes the blobs that the client did
+    /// not upload.
     pub(crate) async fn spread(&self, put: &PutManifest) -> Result<(), LedgerError> {
         let digests = self.linked_blobs(put).await?;
         if digests.is_empty() {
@@ -289,8 +296,8 @@ impl BlobCopies {
             return Ok(());
         }
         self.member.check()?;
-        // The members with the blobs are away. Report the blobs that are not here as damaged, so that the client
-        // uploads them in its next attempt instead of skipping them.
+        // The members that have the blobs are unreachable. Report the blobs that are not here as damaged, so that the
+        // client uploads them in its next attempt instead of skipping them.
         if let Some(content) = self.member.content.get() {
             for digest in &digests {
                 if matches!(content.blobs.open(digest).await, Ok(None)) {

@@ -1,4 +1,4 @@
-//! Retries the writes of a raft while the disk is full.
+//! Retries the writes of a raft group while the disk is full.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +7,8 @@ use dockless_runtime::Runtime;
 
 use crate::log::FULL_RETRY;
 
-/// Repeats blocking work while it finds the disk full. An error would end the raft of this node.
+/// Runs blocking work, and retries it for as long as the disk is full. Returning that error instead would stop raft on
+/// this node.
 pub(crate) async fn until_room<T: Send + 'static, E: std::error::Error + Send + Sync + 'static>(
     runtime: &Runtime,
     name: &'static str,

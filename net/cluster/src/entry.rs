@@ -1,5 +1,7 @@
-//! The types of the cluster's raft, and what is stored and sent of them. The formats here are this project's own, so that
-//! they do not depend on the release of the raft library.
+//! The types of the cluster's raft group, and the formats in which they are stored and sent. The formats are this
+//! project's own, so that they do not depend on the release of the raft library.
+//!
+//! The raft log carries the commands that change the ledger, which is the registry's metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,7 +31,7 @@ pub(crate) type StoredMembership = StoredMembershipOf<Types>;
 pub(crate) struct Proposal {
     /// A random number by which the proposing node finds the outcome of its command.
     pub(crate) ticket: u64,
-    /// The command as a record of the ledger.
+    /// The command, encoded in the ledger's record format.
     pub(crate) record: Bytes,
 }
 
@@ -42,7 +44,7 @@ impl fmt::Display for Proposal {
 /// A node as the other members know it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Node {
-    /// The public key that its certificate proves, in hexadecimal.
+    /// The public key of the node's certificate, in hexadecimal.
     pub(crate) key: String,
     /// Its host name, for messages and the status.
     pub(crate) name: String,
@@ -139,6 +141,7 @@ impl TryFrom<Members> for Membership<u64, Node> {
     type Error = FormatError;
 
     fn try_from(members: Members) -> Result<Self, FormatError> {
+        // A node that has not applied any membership yet has an empty list.
         if members == Members::default() {
             return Ok(Self::default());
         }
@@ -146,7 +149,7 @@ impl TryFrom<Members> for Membership<u64, Node> {
     }
 }
 
-/// How far a node has applied the log, and the members at that point. Stored in the tables.
+/// How far a node has applied the log, and the members at that point. Stored in the ledger's database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppliedLog {
     pub(crate) applied: Option<Position>,
@@ -170,7 +173,7 @@ impl AppliedLog {
     }
 }
 
-/// Bytes that cannot be decoded: they are damaged, or of a later release.
+/// Bytes that cannot be decoded: they are damaged, or a later release wrote them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a bad {0}: it is damaged, or a later release wrote it")]
 pub struct FormatError(pub(crate) &'static str);
@@ -181,15 +184,18 @@ impl From<FormatError> for std::io::Error {
     }
 }
 
-/// The version of [`encode_entry`].
+/// The version of the format that [`encode_entry`] writes.
 const ENTRY_VERSION: u8 = 1;
 
+// The values of an entry's `kind` byte.
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERS: u8 = 2;
 
-/// An entry as it is stored and sent: `version | term u64 | leader u64 | index u64 | kind`, then for a command
-/// `ticket u64 | record`, and for members JSON. Integers are little-endian.
+/// Encodes an entry for storing and sending.
+///
+/// The entry begins with `version | term u64 | leader u64 | index u64 | kind`. A command continues with `ticket u64 |
+/// record`, and a membership continues with JSON. Integers are little-endian.
 pub(crate) fn encode_entry(entry: &RaftEntry) -> Vec<u8> {
     let LogId { leader_id, index } = entry.log_id;
     let mut bytes = vec![ENTRY_VERSION];
@@ -213,8 +219,7 @@ pub(crate) fn encode_entry(entry: &RaftEntry) -> Vec<u8> {
 
 /// Decodes an entry.
 ///
-/// # Errors
-/// If the bytes are no entry of a known version.
+/// # Errors If the bytes are not an entry of a known version.
 pub(crate) fn decode_entry(bytes: &Bytes) -> Result<RaftEntry, FormatError> {
     let bad = FormatError("entry of the log");
     let (version, mut rest) = bytes.split_first().ok_or(bad)?;

@@ -1,8 +1,10 @@
-//! Restores the list of this node's blob files that no repository links, which the tables may have lost in a crash.
+//! Restores this node's list of orphans: the blob files that belong to no repository. The list is in the metadata
+//! tables, which may lose their latest changes in a crash. So each change is also stored as a local record beside the
+//! raft log: `ExpectBlob` adds a file to the list, and `ForgetBlob` removes it.
 //!
-//! The records about these files are not ordered among the entries of the log, and the tables may be far ahead of them.
-//! Replaying an old record could forget a file that has become unused again since. So only the last record of each file
-//! counts, and only to add the file.
+//! These records have no order relative to the entries of the log, and the tables may be far ahead of the records.
+//! Replaying an old `ForgetBlob` could remove a file that has since become an orphan again. So only the last record of
+//! each file counts, and the replay only ever adds files.
 
 use std::collections::HashMap;
 
@@ -14,9 +16,10 @@ use dockless_oci::Digest;
 pub(crate) struct ExpectedFiles(HashMap<Digest, u64>);
 
 impl ExpectedFiles {
-    /// Takes the next record of [`RaftLog::append_local`](crate::log::RaftLog::append_local).
+    /// Replays the next record that [`RaftLog::append_local`](crate::log::RaftLog::append_local) has written.
     pub(crate) fn replay(&mut self, bytes: &[u8]) {
-        // Skip a record of a later release that cannot be decoded. At worst, an unneeded file stays.
+        // Skip a record that cannot be decoded, such as one from a later release. At worst, an unneeded file stays. The
+        // index is 0 because a local record has no position in the log.
         let Ok(entry) = record::decode(0, bytes) else { return };
         match entry.command {
             Command::ExpectBlob { digest } => {

@@ -1,5 +1,9 @@
-//! Tracks the filling of a new member, which joins with an empty disk and is not ready until it has copied all content.
-//! An operator who replaces one server after another takes readiness as the sign that the next server may go.
+//! Tracks how far a new member has filled its disk. The member joins empty, and is not ready until it has copied all
+//! content. An operator who replaces one server after another takes readiness as the sign that the next server may be
+//! shut down.
+//!
+//! The member learns its goal from surveys, in which it asks all other members for their status. The goal covers two
+//! raft groups: one for the ledger (the registry's metadata), and one for volumes.
 
 use std::sync::atomic::AtomicBool;
 
@@ -11,15 +15,17 @@ use crate::message::Seen;
 #[derive(Default)]
 pub(crate) struct Filling {
     goal: Mutex<Goal>,
-    /// Whether the latest attempt found no member that has any of the blobs that this one lacks.
+    /// Whether all blobs that this member still lacks are lost: in the latest attempt, no other member could send them.
     pub(crate) lacks_only_lost_blobs: AtomicBool,
 }
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Goal {
-    /// The last entries of the ledger and of the volumes when this member first followed the cluster.
+    /// The log entries that this member must reach. They come from the first survey that found a member that accepts
+    /// changes.
     pub(crate) entries: Option<LastEntries>,
-    /// The fewest files that another member lacks; 0 unless all have answered.
+    /// The smallest number of missing files that any other member reports. A member that did not answer counts as 0.
+    /// `u64::MAX` if there is no other member.
     pub(crate) lacked_by_all: u64,
 }
 
@@ -35,7 +41,8 @@ impl Filling {
         *self.goal.lock()
     }
 
-    /// Takes the answers of all other members to a survey.
+    /// Updates the goal from a survey. `answers` has one element for each other member, which is `None` if the member
+    /// did not answer.
     pub(crate) fn on_survey(&self, answers: &[Option<Seen>]) {
         let mut goal = self.goal.lock();
         let missing = answers.iter().map(|seen| seen.as_ref().map_or(0, |seen| seen.missing));

@@ -1,5 +1,6 @@
-//! Creates a cluster from its founders, the first nodes, which the configuration names. The founders create the cluster
-//! by themselves once all of them answer, so that no node creates a second cluster while it cannot see the others.
+//! Creates a cluster from its founders. The founders are the first nodes, and the configuration lists their addresses.
+//! They create the cluster automatically, but only once all of them answer, so that no node creates a second cluster
+//! while it cannot see the others.
 
 use std::io;
 use std::sync::Arc;
@@ -19,8 +20,9 @@ use crate::message::{self, Answer, Greeting, PROTOCOL, Request};
 /// How long another founder may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// How often the founders are asked, and how often the log says who is missing.
+/// How often the founders are asked.
 const ASK_EVERY: Duration = Duration::from_millis(500);
+/// How often a log message names the founders that do not answer.
 const LOG_EVERY: Duration = Duration::from_secs(30);
 
 /// What is to be done after all founders were asked.
@@ -28,17 +30,18 @@ const LOG_EVERY: Duration = Duration::from_secs(30);
 enum Step {
     /// Begin the cluster on this node.
     Begin,
-    /// Join the founder with this number.
+    /// Join the founder at this position in the list of founders.
     Join(usize),
     /// Ask again.
     Wait,
-    /// Several founders have images.
+    /// Several founders have images. All but one of them would lose their images by joining.
     Conflict,
-    /// This node is none of the founders.
+    /// This node is not one of the founders.
     NotFounder,
 }
 
-/// Decides from the answers of the founders, in the order of the configuration. `own_number` is the number of this node.
+/// Decides the next step. `answers` is in the order of the configuration, with `None` for a founder that did not
+/// answer. `own_number` is the position of this node in that list.
 fn decide(answers: &[Option<Greeting>], own_number: Option<usize>) -> Step {
     if let Some(member) = answers.iter().position(|answer| answer.is_some_and(|greeting| greeting.joined)) {
         return Step::Join(member);
@@ -55,8 +58,8 @@ fn decide(answers: &[Option<Greeting>], own_number: Option<usize>) -> Step {
 }
 
 impl Cluster {
-    /// Begins the cluster of `token` together with the other nodes whose addresses are in it, or joins it if it exists.
-    /// Waits until all of them answer.
+    /// Creates the cluster together with the other founders, whose addresses are in `token`. Waits until all of them
+    /// answer. If the cluster already exists, joins it instead.
     pub fn found(self: &Arc<Self>, token: Token) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             let identity = Identity::new(&self.runtime, token.clone());
@@ -96,7 +99,7 @@ impl Cluster {
         })
     }
 
-    /// Does `work` while this node, which is no member yet, answers on the cluster's port.
+    /// Runs `work`, and meanwhile answers other founders on the cluster's port. This node is not a member yet.
     pub(crate) async fn while_greeting<T>(
         &self,
         channel: &SecureChannel,

@@ -1,4 +1,5 @@
-//! What a node keeps of its cluster besides the log: its id, its key, and the token.
+//! The identity that a cluster member stores beside its raft log: its id, its key, and the cluster's token. The token
+//! holds the shared secret of the cluster and addresses of members.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -13,13 +14,14 @@ use crate::Token;
 
 const FILE: &str = "member.json";
 
-/// Enough for some hundred addresses.
+/// The size limit of the file: enough for several hundred addresses.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// Whether the node that keeps its raft in `directory` is in a cluster. Blocks.
+/// Whether the node that keeps its raft state in `directory` is in a cluster. Blocks.
 #[must_use]
 pub fn is_member(disk: &dyn Disk, directory: &Path) -> bool {
-    // Only a missing file means no. After any other error, the node must not run alone with the data of a member.
+    // Only a missing file means "not a member". Any other error counts as "member", because a node must not run alone
+    // with the data of a member.
     !disk.stat(&directory.join(FILE)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
@@ -29,9 +31,10 @@ pub(crate) struct Identity {
     /// The node's id in the raft. A node that starts over with an empty log takes a new id, because the old id has
     /// voted already.
     pub(crate) id: u64,
+    /// The seed from which the node's key is derived.
     seed: [u8; 32],
     pub(crate) token: Token,
-    /// Secrets of unfinished rotations, newest first.
+    /// The new secrets of unfinished secret rotations, newest first. The node accepts them besides the current secret.
     pub(crate) staged: Vec<Secret>,
 }
 
@@ -49,13 +52,13 @@ struct Stored {
 const VERSION: u32 = 1;
 
 impl Identity {
-    /// A new member of the cluster of `token`.
+    /// Creates a random identity for a new member of the cluster of `token`.
     pub(crate) fn new(runtime: &Runtime, token: Token) -> Self {
         let mut id = [0; 8];
         let mut seed = [0; 32];
         runtime.entropy.fill(&mut id);
         runtime.entropy.fill(&mut seed);
-        // Keep 53 bits: JSON readers in other languages lose digits above 2^53.
+        // Keep 53 bits: JSON readers in other languages lose digits above 2^53. The id is never 0.
         let id = (u64::from_le_bytes(id) >> 11).max(1);
         Self { id, seed, token, staged: Vec::new() }
     }
@@ -65,7 +68,7 @@ impl Identity {
         std::iter::once(&self.token.secret).chain(&self.staged)
     }
 
-    /// Makes this the only secret.
+    /// Makes `secret` the only secret that the node accepts.
     pub(crate) fn set_secret(&mut self, secret: Secret) {
         self.token.secret = secret;
         self.staged.clear();
@@ -75,7 +78,7 @@ impl Identity {
         runtime.entropy.fill(&mut self.seed);
     }
 
-    /// The key of its certificate.
+    /// The key of the node's certificate.
     pub(crate) const fn key(&self) -> NodeKey {
         NodeKey::from_seed(self.seed)
     }

@@ -1,4 +1,4 @@
-//! Receives the state of the leader as a snapshot, and resumes an interrupted transfer, also after a restart.
+//! Receives the state of the raft leader as a snapshot. An interrupted transfer can be resumed, even after a restart.
 
 use std::io;
 use std::path::Path;
@@ -21,16 +21,18 @@ use crate::server::Responder;
 /// How long the leader may take to send the next piece of a snapshot.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
-/// Bytes that are written at once.
+/// The number of bytes that are written at once.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Bytes after which the progress is made durable. A crash loses at most so many.
+/// The progress is made durable each time this many bytes have arrived. A crash loses at most this many bytes.
 const SAVED_EVERY: u64 = 16 << 20;
 
-/// The file beside the snapshot with a [`Transfer`], up to whose offset the snapshot is synced.
+/// The progress file, which is beside the snapshot. It holds a [`Transfer`], whose offset says how much of the snapshot
+/// is synced.
 const RECEIVED: &str = "received.json";
 
-/// The durable bytes of the snapshot `id`. Without a readable record, the transfer begins again.
+/// Returns how many bytes of the snapshot `id` are durable. Without a readable progress file, returns 0, so that the
+/// transfer begins again.
 fn received(disk: &dyn Disk, directory: &Path, id: u64) -> u64 {
     let bytes = read_file(disk, &directory.join(RECEIVED), 1024).unwrap_or_default();
     match from_json::<Transfer>(&bytes, "progress of a snapshot") {
@@ -39,7 +41,8 @@ fn received(disk: &dyn Disk, directory: &Path, id: u64) -> u64 {
     }
 }
 
-/// Opens the file of the snapshot `index`, and removes earlier attempts unless it resumes one.
+/// Opens the file for the snapshot that ends at the log entry `index`. A `transfer` with an offset above 0 resumes the
+/// existing file. Otherwise the files of earlier attempts are removed.
 fn open(
     disk: &dyn Disk,
     directory: &Path,
@@ -69,7 +72,8 @@ impl Responder {
         self.in_snapshots(move |disk, directory| Ok(received(disk, directory, id))).await
     }
 
-    /// Receives the leader's snapshot and installs it.
+    /// Receives the leader's snapshot and installs it. With `reports`, tells the leader regularly that the installation
+    /// is advancing.
     pub(crate) async fn install(
         &self,
         stream: &mut PeerStream,

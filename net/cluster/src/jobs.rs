@@ -1,4 +1,8 @@
-//! Makes the members of a cluster workers for jobs. Each member announces the jobs that it offers in its profile.
+//! Lets the members of a cluster act as workers for the registry's jobs: tracks which members are available, and
+//! answers their queries.
+//!
+//! In a survey, a member asks all other members for their status. A member fails a survey if it does not answer or
+//! accepts no changes. Each answer also lists the jobs that the member offers.
 
 use std::collections::BTreeMap;
 
@@ -9,24 +13,24 @@ use crate::member_error::MemberError;
 use crate::message::Answer;
 use crate::raft_member::RaftMember;
 
-/// After this many failed surveys in a row, the jobs of a member go to the next worker. Joining or an election takes
-/// fewer surveys.
+/// After this many failed surveys in a row, the jobs of a member go to the next worker. A member that is only joining,
+/// or waiting for an election, fails fewer surveys than this.
 const LOST_AFTER: u8 = 3;
 
-/// For each surveyed member, the surveys in a row in which it was silent or accepted no changes.
+/// Maps the id of each surveyed member to the number of surveys in a row that it has failed.
 #[derive(Clone, Default)]
 pub(crate) struct FailedSurveys(BTreeMap<u64, u8>);
 
 impl FailedSurveys {
-    /// Records for each member of a survey whether it accepts changes, and forgets the members that are not in the
-    /// survey.
+    /// Records a survey, given as pairs of a member's id and whether that member accepts changes. Forgets the members
+    /// that are not in the survey.
     pub(crate) fn record(&mut self, survey: impl Iterator<Item = (u64, bool)>) {
         let failures = |id| self.0.get(&id).copied().unwrap_or(0).saturating_add(1);
         self.0 = survey.map(|(id, is_writable)| (id, if is_writable { 0 } else { failures(id) })).collect();
     }
 
     /// Whether a member has failed too many surveys in a row. A member that was never surveyed is not lost: otherwise
-    /// it and this node could both choose themselves for a job.
+    /// that member and this node could both choose themselves for a job.
     pub(crate) fn is_lost(&self, id: u64) -> bool {
         self.0.get(&id).is_some_and(|failures| *failures >= LOST_AFTER)
     }
@@ -36,7 +40,7 @@ impl FailedSurveys {
     }
 }
 
-/// Answers the query of the node with `key`.
+/// Answers a job query from the member whose public key is `key`.
 pub(crate) async fn answer_query(
     member: &RaftMember,
     key: &str,

@@ -1,5 +1,5 @@
-//! The secrets with which a member accepts and opens connections: the current secret, and the staged secrets of a
-//! rotation.
+//! The secrets with which a member accepts and opens connections: the cluster's current secret, and any staged secrets.
+//! A rotation replaces the secret. It first stages the new secret on every member, and then drops the old one.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -14,7 +14,8 @@ use crate::identity::Identity;
 use crate::message::PROTOCOL;
 use crate::peers::{Dial, SecureDial};
 
-/// A callback that gets the key for login tokens whenever it changes; `None` outside a cluster.
+/// A callback that gets the key for login tokens whenever the key changes. It gets `None` when the node is in no
+/// cluster.
 pub(crate) type OnLoginKey = Arc<OnceLock<Box<dyn Fn(Option<[u8; 32]>) + Send + Sync>>>;
 
 /// Receives the connections of guests: nodes that use the cluster without being members.
@@ -36,7 +37,7 @@ impl Keys {
 
 /// A connection that another node has opened.
 pub(crate) struct AcceptedNode {
-    /// The public key that the node has proved.
+    /// The node's public key, as verified in the handshake.
     pub(crate) key: String,
     /// The secret that it used in the handshake.
     pub(crate) secret: Secret,
@@ -52,6 +53,7 @@ pub(crate) struct Keyring {
     configured: Option<Secret>,
     on_login_key: OnLoginKey,
     guests: GuestQueue,
+    /// Held while the identity is changed, so that changes run one at a time.
     changing: Mutex<()>,
 }
 
@@ -100,7 +102,7 @@ impl Keyring {
             match SecureChannel::accept_any(&keys.channels, socket, address).await? {
                 Accepted::Member(channel_index, key, stream) => (channel_index, key, stream),
                 Accepted::Guest(guest) => {
-                    // With a full queue, the guest tries another member.
+                    // If the queue is full, drop the connection. The guest then tries another member.
                     if let Some(guests) = self.guests.get() {
                         let _ = guests.try_send(guest);
                     }
@@ -111,7 +113,7 @@ impl Keyring {
         Ok(Some(AcceptedNode { key: key.to_string(), secret: secret.clone(), stream }))
     }
 
-    /// Changes the identity, on the disk first.
+    /// Changes the identity. The change takes effect only after it is on the disk.
     pub(crate) async fn change(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let _guard = self.changing.lock().await;
         let mut identity = self.identity();
@@ -126,8 +128,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// Passes the key for login tokens to the callback. The key is derived from the secret, so all members have it, and
-    /// a rotation takes it from the nodes that have left.
+    /// Passes the key for login tokens to the callback. The key is derived from the secret, so all members have the
+    /// same key. After a rotation, former members no longer have it.
     pub(crate) fn publish_login_key(&self) {
         if let Some(callback) = self.on_login_key.get() {
             callback(Some(self.keys().identity.token.secret.derive("cluster login tokens")));

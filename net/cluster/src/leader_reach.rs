@@ -1,5 +1,8 @@
 //! Detects a leader that accepts no new connections, for example behind a firewall. Its outgoing connections keep it
-//! elected, but the members cannot send it changes. The members report this in their answers to the leader's surveys.
+//! elected, but the members cannot send it changes.
+//!
+//! Each member regularly runs a survey: it asks all other members for their status. A member whose surveys do not reach
+//! the leader says so in its status. The leader reads that status in its own survey, and steps down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +15,8 @@ use crate::message::Seen;
 /// The number of surveys in a row that a leader must miss to count as unreachable. A dead leader is replaced sooner.
 const MISSED_SURVEYS: u32 = 5;
 
-/// The minimum time between two step-downs. It keeps the leadership from circling if no member is reachable for all.
+/// The minimum time between two step-downs. Without it, the leadership would move on endlessly if no member can be
+/// reached by all the others.
 const STEP_DOWN_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -20,7 +24,7 @@ pub(crate) struct LeaderReach(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The leader that has not answered although a quorum has, and in how many surveys.
+    /// The id of the leader, and the number of surveys in a row that it has missed while a quorum answered.
     missed: Option<(u64, u32)>,
     /// Whether another member reports this node as an unreachable leader.
     is_missed: bool,
@@ -28,7 +32,7 @@ struct State {
 }
 
 impl LeaderReach {
-    /// Takes the answers of the other members to the survey of the member `own_id`.
+    /// Records the answers of the other members to a survey. `own_id` is the id of this member.
     pub(crate) fn on_survey(
         &self,
         own_id: u64,

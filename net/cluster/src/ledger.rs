@@ -1,5 +1,7 @@
-//! The ledger (the registry's metadata) of a node in a cluster: commands go through the raft, and reads see the tables
-//! of this node.
+//! The ledger (the registry's metadata) of a node in a cluster: commands go through the raft log, and reads see this
+//! node's own copy of the metadata tables.
+//!
+//! A command that never enters the raft log has no position in it, so its result has the index 0.
 
 use std::sync::Arc;
 
@@ -19,14 +21,15 @@ impl RaftLedger {
         &self.0
     }
 
-    /// Applies a command about this node's own files. It is durable before the caller goes on.
+    /// Applies a command about this node's own files. The command is not replicated, and is durable when this function
+    /// returns.
     async fn apply_local(&self, command: Command) -> Result<Applied, LedgerError> {
         let member = self.member();
         let applied = Applied { index: 0, outcome: Ok(Vec::new()) };
         if let Command::ExpectBlob { digest } = &command
             && !member.replica.view().blob_holders(digest, None, 1)?.is_empty()
         {
-            // Nothing to record: only a file that no repository links has to be remembered.
+            // Nothing to record: `ExpectBlob` only has to track files that belong to no repository.
             return Ok(applied);
         }
         let now_ms = member.runtime.clock.unix_ms();
@@ -50,6 +53,8 @@ impl Ledger for RaftLedger {
             return self.apply_local(command).await;
         }
         let member = self.member();
+        // A removal must work on a full disk, so it frees the ballast (reserved disk space) if necessary. Any other
+        // command needs writable tables.
         if command.is_removal() {
             member.runtime.budget.release_ballast();
         } else {
@@ -62,6 +67,7 @@ impl Ledger for RaftLedger {
             Command::PutManifest(put) => member.copies.spread(put).await?,
             _ => {}
         }
+        // The settings of another member may protect what the command would change. The command then ends here.
         if let Some(outcome) = member.protection.protect(&mut command)? {
             return Ok(Applied { index: 0, outcome });
         }
@@ -70,9 +76,9 @@ impl Ledger for RaftLedger {
 
     fn check(&self) -> Result<(), LedgerError> {
         match self.member().replica.check() {
-            // Report a failure of the tables first: it needs a restart, which the loss of the quorum must not hide.
+            // Report a failure of the tables first. Such a failure needs a restart, and a lost quorum must not hide it.
             Err(failure @ LedgerError::Failed(_)) => Err(failure),
-            of_tables => self.member().check().and(of_tables),
+            tables_check => self.member().check().and(tables_check),
         }
     }
 

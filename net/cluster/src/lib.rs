@@ -1,9 +1,9 @@
-//! Replicates the ledger, the registry's metadata, and its blobs across the nodes of a cluster.
+//! Replicates the registry's ledger (its metadata) and its blobs across the nodes of a cluster.
 //!
-//! A [`Cluster`] is one node's membership. Its [`NodeLedger`] is the ledger of the registry. A single node has a ledger
-//! of its own. In a cluster, each command first enters a log that a majority of the nodes agrees on (raft), and all
-//! nodes apply the same commands. Blobs are copied to every node; until a blob has arrived, [`ClusterSource`] gets it
-//! from the other nodes. Volumes have a raft group of their own.
+//! A [`Cluster`] is one node's membership. Its [`NodeLedger`] is the ledger of the registry. A node outside a cluster
+//! has a ledger of its own. In a cluster, each command first enters a log that a majority of the nodes agrees on
+//! (raft), and all nodes apply the same commands. Blobs are copied to every node; until a blob has arrived,
+//! [`ClusterSource`] gets it from the other nodes. Volumes have a raft group of their own.
 
 mod backlog;
 mod batches;

@@ -1,4 +1,4 @@
-//! Accepts the connections of other nodes, and passes each request to the part that answers it.
+//! Accepts the connections of other nodes, and passes each request to the component that answers it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use crate::member::Member;
 use crate::message::{self, Answer, Request};
 
-/// The maximum number of incoming connections: enough for the raft and some hundred transfers.
+/// The maximum number of incoming connections: enough for raft's connections and several hundred transfers.
 const CONNECTIONS_MAX: usize = 1_024;
 
 /// Accepts connections until the node leaves the cluster or stops.
@@ -55,11 +55,14 @@ async fn serve(member: &Member, socket: PeerStream, from: SocketAddr) -> io::Res
     let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
     let accepted =
         timeout(&*member.runtime.clock, SecureChannel::HANDSHAKE_MAX, member.keyring.accept(socket, from));
+    // `None` means that the peer is a guest: it uses the cluster without being a member. The keyring has passed its
+    // connection to the HTTP server.
     let Some(node) = accepted.await.map_err(timed_out)?? else { return Ok(()) };
     answer_all(member, &node.key, &node.secret, node.stream).await
 }
 
-/// Answers the node with `key` until it closes the connection, or the secret of its handshake is replaced.
+/// Answers the requests of the node whose public key is `key`. Ends when the node closes the connection, or when the
+/// cluster no longer accepts the `secret` that the node used in its handshake.
 pub(crate) async fn answer_all(
     member: &Member,
     key: &str,

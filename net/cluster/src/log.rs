@@ -1,6 +1,11 @@
 //! The raft log on the disk, as a journal of all operations on the log. Queued writes share one sync.
 //!
-//! The entries are also kept in memory. [`RaftLog::bytes`] tells how much they take, so that the log is cut in time.
+//! The entries are also kept in memory. [`RaftLog::bytes`] tells how much they take, so that old entries are purged in
+//! time.
+//!
+//! The journal is a series of segment files. Its records are written in batches, called frames. It also holds local
+//! records, which concern only this node. Entries and local records are applied to the tables, the database with the
+//! registry's metadata.
 
 #[cfg(test)]
 mod tests;
@@ -32,14 +37,14 @@ use crate::entry::{
 /// The maximum number of queued writes. With a full queue, the raft waits.
 const QUEUE_MAX: usize = 4_096;
 
-/// Bytes after which the journal continues in a new segment.
+/// The size after which the journal continues in a new segment.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Bytes of records after which a frame is closed. Beyond this, a frame has room for a little more than the longest
-/// record.
+/// A frame is closed once its records reach this many bytes. The last record may cross the limit, because a frame has
+/// spare room for a little more than the longest record.
 const FRAME_BYTES: usize = BATCH_BYTES - (64 << 10);
 
-/// The maximum bytes of entries that are sent to another node at once. A longer entry is sent alone.
+/// The maximum total size of the entries that are sent to another node at once. A longer entry is sent alone.
 const SENT_BYTES_MAX: usize = 4 << 20;
 
 /// How often a write is tried again while the disk is full.
@@ -53,7 +58,7 @@ const NO_ROOM: ProblemKind = ProblemKind {
     remedy: "free space on the disk; the node resumes by itself",
 };
 
-/// The first byte of a record.
+// The first byte of a record says whether it is a log entry, a `Mark` or a local record.
 const ENTRY: u8 = 1;
 const MARK: u8 = 2;
 const LOCAL: u8 = 3;
@@ -163,6 +168,7 @@ impl State {
     }
 }
 
+/// The size of the entry's command, in bytes. Other kinds of entries count as 0.
 fn size(entry: &RaftEntry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.record.len(),
@@ -194,8 +200,8 @@ pub(crate) enum LogError {
 impl RaftLog {
     /// Opens or creates the log in `directory`. Blocks.
     ///
-    /// `visit` gets the records of [`RaftLog::append_local`] again, which the tables may lack after a crash.
-    /// `checkpoint` makes the tables durable; it is called before such records are deleted.
+    /// `visit` gets each stored record of [`RaftLog::append_local`], because the tables may lack these records after a
+    /// crash. `checkpoint` makes the tables durable; it is called before such records are deleted.
     pub(crate) fn open(
         runtime: &Runtime,
         directory: &Path,
@@ -248,7 +254,7 @@ impl RaftLog {
         self.write_durable(vec![mark_record(&vote), entry_record(&entry)], Extent::Changes).await
     }
 
-    /// Bytes of the commands in memory.
+    /// The total size of the commands in memory, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.state.lock().bytes
     }
@@ -299,8 +305,8 @@ impl Writer {
         }
     }
 
-    /// Appends records. The records from `whole_log_from` on restate the whole log, so the journal is trimmed before
-    /// them.
+    /// Appends records. `whole_log_from` is the position in `records` from which they restate the whole log. The
+    /// journal before that position is then deleted.
     async fn write(&self, records: Vec<Vec<u8>>, whole_log_from: Option<u64>) -> io::Result<()> {
         let first_number = self.journal.lock().newest() + 1;
         self.append(records).await?;
@@ -337,8 +343,8 @@ impl Writer {
                     match journal.append(frame) {
                         Ok(()) => drop(frames.remove(0)),
                         Err(JournalError::Full) => {
-                            // Free the reserved disk space: the entries may be deletions that another member has
-                            // proposed.
+                            // Free the reserved disk space, because the entries may be deletions that another member
+                            // has proposed. Deletions must work on a full disk.
                             budget.release_ballast();
                             return Ok(frames);
                         }
@@ -421,8 +427,8 @@ impl RaftLogStorage<Types> for RaftLog {
         self.write_durable(vec![mark_record(&Mark::Vote((*vote).into()))], Extent::Changes).await
     }
 
-    /// Only updates the memory. The index is written with the next entries, because a sync of its own would cost more
-    /// than applying some entries again after a crash.
+    /// Only updates the memory. The committed index is written with the next entries, because a separate sync would
+    /// cost more than applying some entries again after a crash.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.state.lock().committed = committed;
         Ok(())
@@ -461,7 +467,7 @@ impl RaftLogStorage<Types> for RaftLog {
         let records = {
             let mut state = self.state.lock();
             state.apply_mark(mark);
-            // What is left is written again, so that the old segments can go.
+            // If there are old segments, write the remaining log again, so that those segments can be deleted.
             if has_old_segments { state.restate() } else { vec![mark_record(&mark)] }
         };
         let extent = if has_old_segments { Extent::WholeLog } else { Extent::Changes };

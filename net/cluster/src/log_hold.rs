@@ -1,6 +1,8 @@
-//! Keeps the leader from cutting its log while a member catches up. A member that finds the entries after its snapshot
-//! gone needs the next snapshot, and with a large state it would never follow. The snapshot of an interrupted transfer
-//! is kept for as long as the log continues it.
+//! Keeps the leader from cutting (purging old entries from) its raft log while a member catches up.
+//!
+//! After a member has installed a snapshot, it needs the entries that follow the snapshot. If they are gone, it needs
+//! another snapshot, and with a large state it would never catch up. The snapshot of an interrupted transfer is kept
+//! only while the log still has the entries that follow it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +20,8 @@ const HELD_FOR: Duration = Duration::from_secs(30);
 /// How long an interrupted transfer can be resumed: enough for a machine to reboot.
 const RESUMED_WITHIN: Duration = Duration::from_secs(600);
 
-/// Bytes of commands in memory beyond which the log is cut anyway: at 200 changes a second, those of about an hour.
+/// The log is cut despite a hold once its commands take more bytes of memory than this. At 200 changes a second, that
+/// takes about an hour.
 const HELD_BYTES_MAX: usize = 512 << 20;
 
 /// A snapshot that the leader has written to a file for sending.
@@ -41,8 +44,9 @@ struct State {
     snapshots: usize,
     /// The log is held until this time for a member that is behind.
     until: Duration,
-    /// The last entry that each member had at the last review.
+    /// Maps the id of each member to the last entry that it had at the previous call of `review`.
     matched: BTreeMap<u64, u64>,
+    /// Whether the log exceeds `HELD_BYTES_MAX`.
     is_too_long: bool,
     interrupted: Option<InterruptedTransfer>,
     /// The log may have lost the entries up to this one.
@@ -130,6 +134,7 @@ impl Drop for SnapshotHold<'_> {
     fn drop(&mut self) {
         let mut state = self.hold.0.lock();
         state.snapshots -= 1;
+        // Keep the snapshot only if the log still has all entries after it.
         if let Some(snapshot) = self.sending.take()
             && snapshot.meta.last_log_id >= state.cut
         {

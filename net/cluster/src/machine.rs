@@ -1,4 +1,5 @@
-//! The state machine of the raft: agreed commands go into the tables of the ledger.
+//! The raft state machine: applies committed commands to the ledger. The ledger is the registry's metadata; each node
+//! keeps it in database tables.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,7 +24,8 @@ use crate::log_hold::{LogHold, WrittenState};
 /// The maximum number of entries that one transaction applies.
 const BATCH_ENTRIES: usize = 512;
 
-/// Proposals of this node whose callers wait for the outcome.
+/// The proposals of this node whose callers wait for the outcome. The key is the ticket: a random number that is stored
+/// in the proposal's log entry.
 pub(crate) struct Tickets<T = Applied>(Mutex<HashMap<u64, oneshot::Sender<T>>>);
 
 /// A proposal whose outcome is waited for.
@@ -74,18 +76,18 @@ pub(crate) struct Machine {
     pub(crate) log_hold: Arc<LogHold>,
     applied: Option<LogId>,
     members: StoredMembership,
-    /// The term of the last applied entry; updated after the caller has its outcome.
+    /// The term of the last applied entry; updated only after the waiting proposals have got their outcomes.
     term: watch::Sender<u64>,
 }
 
 /// The data of a snapshot: a view of this node's tables, or a file that is sent or received.
 pub(crate) enum State {
     View(View),
-    /// A view that was written for a transfer, which was interrupted.
+    /// A snapshot file that was written for an interrupted transfer.
     Written(Arc<WrittenState>),
-    /// The number of a snapshot in [`Machine::snapshots`].
+    /// A received snapshot in [`Machine::snapshots`], identified by the index of its last entry.
     File(u64),
-    /// The state of the raft of volumes.
+    /// The state of the second raft group, which manages volumes.
     Volumes(Bytes),
 }
 
@@ -123,7 +125,7 @@ impl Machine {
         Ok(Self { runtime, replica, snapshots, tickets, log_hold: Arc::default(), applied, members, term })
     }
 
-    /// Publishes the term of the last applied entry.
+    /// Subscribes to the term of the last applied entry.
     pub(crate) fn term(&self) -> watch::Receiver<u64> {
         self.term.subscribe()
     }
@@ -137,7 +139,7 @@ impl Machine {
         }
     }
 
-    /// A builder for a snapshot after which the raft cuts the log.
+    /// Returns a snapshot builder, and notes that raft will cut the log (purge old entries) after this snapshot.
     fn builder_for_cut(&self) -> Builder {
         self.log_hold.note_cut(self.applied);
         self.builder()
@@ -202,7 +204,8 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    /// The raft cuts its log after each snapshot, and asks again later if it gets none.
+    /// Returns `None` while a member still needs old entries, because raft cuts its log after each snapshot. Raft asks
+    /// again later.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
         if !force && self.log_hold.is_held(self.runtime.clock.monotonic()) {
             return None;
@@ -243,7 +246,8 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    /// The tables are always there, so each snapshot is made when it is needed, unless a transfer can resume.
+    /// Returns the snapshot of an interrupted transfer, if there is one. Otherwise makes a new snapshot from the
+    /// tables, which always hold the current state.
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, State>>, io::Error> {
         if self.applied.is_none() {
             return Ok(None);
@@ -264,7 +268,7 @@ impl Builder {
 impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = State;
 
-    /// Makes the state durable, after which the log may lose the entries up to it.
+    /// Makes the state durable. After that, the log may drop the entries that the state contains.
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, State>, io::Error> {
         let replica = self.replica.clone();
         let make_durable = move || -> Result<(), LedgerError> {

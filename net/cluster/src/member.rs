@@ -1,4 +1,7 @@
 //! A running member of a cluster: starts its parts, and stops them.
+//!
+//! A member runs two raft groups: one for the ledger (the registry's metadata, kept in database tables), and one for
+//! volumes.
 
 use std::io;
 use std::ops::Deref;
@@ -41,7 +44,7 @@ pub(crate) struct Parts {
     pub(crate) node: Node,
     pub(crate) peers: Arc<Peers>,
     pub(crate) replica: Arc<Replica>,
-    /// The directory of the log and of snapshots on their way.
+    /// The directory for the raft log, and for snapshots that are being sent or received.
     pub(crate) directory: PathBuf,
     pub(crate) content: Arc<OnceLock<Content>>,
     pub(crate) acknowledge: Acknowledge,
@@ -71,7 +74,7 @@ impl Deref for Member {
 }
 
 impl Member {
-    /// Starts the raft and everything beside it.
+    /// Starts raft, the other components and the background tasks.
     pub(crate) async fn start(parts: Parts) -> io::Result<Arc<Self>> {
         let Parts {
             runtime,
@@ -89,7 +92,8 @@ impl Member {
         let roster = RosterFile::open(&runtime, &directory).await?;
         let election_floor = Arc::new(ElectionFloor::unknown());
 
-        // Open the log, and restore the records of local files from it.
+        // Open the log. It also has records of this node's unused blob files; restore them, because the tables may have
+        // lost them in a crash.
         let log_runtime = runtime.clone();
         let tables = replica.clone();
         let log_directory = directory.join("log");
@@ -163,6 +167,7 @@ impl Member {
             stop,
             stopping,
         });
+        // A member that has never had the cluster's state is new, and must first copy all content.
         if !member.is_admitted() {
             member.roster.update(|roster| roster.is_filling = true);
         }
@@ -211,7 +216,7 @@ impl Member {
         Ok(member)
     }
 
-    /// Hands over to another leader and ends the raft. What was agreed on is durable then.
+    /// Hands the leadership over to another member, and stops raft. Afterwards, all applied changes are durable.
     pub(crate) async fn stop(&self) -> Result<(), LedgerError> {
         if self.stopping.is_requested() {
             return Ok(());

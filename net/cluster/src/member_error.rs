@@ -34,7 +34,7 @@ pub enum MemberError {
     /// The members cannot dial a joining node at these addresses.
     #[error("the members cannot reach the node at {}: open that port, or correct `cluster.advertise`", .0.join(", "))]
     JoinerUnreachable(Vec<String>),
-    /// This member is needed, and does not respond.
+    /// The named member is needed, but does not respond.
     #[error("{0} does not answer: start it, or remove it")]
     MemberDown(String),
     /// A member must be upgraded first.
@@ -45,16 +45,16 @@ pub enum MemberError {
         /// The name of the member.
         member: String,
     },
-    /// This member is the better survivor for a recovery.
+    /// The named member has later changes, so a recovery from a lost quorum should run there.
     #[error("{0} has later changes: run the command there")]
     LaterChanges(String),
     /// This many blobs could not be replicated to this node.
     #[error("{0} blobs are missing")]
     BlobsMissing(usize),
-    /// Only this many of the remaining members have every blob, which is no quorum.
+    /// Only this many of the remaining members have every blob, which is too few for a quorum.
     #[error("only {0} of the other nodes have all images: wait, or remove it anyway with --force")]
     TooFewReplicas(usize),
-    /// The node to be removed holds the lease of this volume.
+    /// The node to be removed is using this volume: it holds the volume's lease.
     #[error("the volume {0} is in use there: unmount it, or remove the node anyway with --force")]
     VolumeInUse(String),
     /// The node to be removed is still in the raft group of volumes.
@@ -67,16 +67,16 @@ pub enum MemberError {
         member: String,
         source: Box<MemberError>,
     },
-    /// The node takes no part in its cluster.
+    /// This node is excluded from its cluster, for example because it was removed.
     #[error(transparent)]
     Excluded(#[from] Exclusion),
-    /// The node that got the request takes no part in its cluster.
+    /// The node that got the request is excluded from its cluster.
     #[error("the node that was asked says: {0}")]
     ReceiverExcluded(#[source] Exclusion),
     /// A message or log entry cannot be decoded.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// The ledger failed.
+    /// The ledger (the registry's metadata) failed.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
     /// The registry failed.
@@ -102,8 +102,8 @@ impl MemberError {
         Self::Raft(Box::new(error))
     }
 
-    /// Whether the disk of this node or of the other member is full. Only the message tells; it begins alike in all
-    /// releases.
+    /// Whether the disk of this node or of the other member is full. This looks at the message, because a remote error
+    /// has nothing else. All releases use the same words for a full disk.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.to_string().contains("the disk of the registry is full")
     }

@@ -1,5 +1,5 @@
-//! Changes of the membership: a node joins, moves or is removed. The leader makes one change at a time, and none after
-//! which the running members would be no quorum.
+//! Changes of the membership: a node joins, moves or is removed. The leader makes one change at a time. It refuses a
+//! change if the running members would not form a quorum afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,8 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(40);
 /// How long the commit of a membership may take.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
 
-/// How long a request that was passed on to the leader may take; less than a command waits for its node.
+/// How long a request that was passed on to the leader may take. This is shorter than the time for which a `dockless`
+/// command waits for its node.
 const FORWARDED_MAX: Duration = Duration::from_secs(52);
 
 /// The retry interval of a node that is not a voter yet, or whose addresses have changed.
@@ -41,7 +42,8 @@ pub(crate) struct MemberChanges {
 }
 
 impl MemberChanges {
-    /// Keeps this node a voter with its current addresses. As the leader, completes a change that its predecessor began.
+    /// Keeps this node a voter with its current addresses. If this node is the leader, it also completes a membership
+    /// change that the previous leader began.
     pub(crate) async fn keep_membership(self: Arc<Self>) {
         let inviting = Node::at(self.member.keyring.identity().token.addresses);
         let mut attempt = 0;
@@ -62,6 +64,7 @@ impl MemberChanges {
             } else if self.member.check().is_ok() {
                 self.admit(self.member.id, self.member.node.clone(), true).await
             } else {
+                // This node does not follow the cluster yet. Ask a different known node in each attempt to admit it.
                 let mut contacts = vec![inviting.clone()];
                 contacts.extend(self.member.others().into_values().chain(self.survey.seeds()));
                 let request = Request::Join {
@@ -90,6 +93,7 @@ impl MemberChanges {
         let has_volumes = self.volume_raft.has_volume_group()
             || self.member.volumes.engine().is_some_and(|engine| engine.has_volumes());
         let knows_volumes = versions.messages >= Request::Volumes(VolumeRequest::Found).version();
+        // Patches are a newer format for changes to volumes. A node with version 0 cannot read them.
         let lacks_needed_patches = || {
             versions.volumes == 0 && self.member.volumes.engine().is_none_or(|engine| engine.writes_patches())
         };
@@ -107,6 +111,8 @@ impl MemberChanges {
 
     /// Makes a node a voter once it has the state of the cluster, or records its new addresses. A follower forwards the
     /// request to the leader.
+    ///
+    /// `returns` says that the node has been a member before.
     pub(crate) async fn admit(&self, id: u64, node: Node, returns: bool) -> Result<(), MemberError> {
         if !self.member.leads() {
             return self.member.ask_leader(&Request::Join { id, node, returns }).await;
@@ -143,7 +149,8 @@ impl MemberChanges {
         }
         self.survey.note_profile(id, seen.announcement.map(|announcement| announcement.profile));
         tracing::info!(node = node.name, "a node joins the cluster");
-        // openraft's own wait accepts a learner that lags by thousands of entries, even one that has received none.
+        // Wait here until the learner has caught up, because openraft's own wait accepts a learner that lags by
+        // thousands of entries, even one that has received none.
         if !self.member.wait_until(CATCH_UP_MAX, || self.replicated_to(id) >= Some(index)).await {
             return Err(MemberError::NotReady("the node has not caught up with the cluster yet"));
         }
@@ -157,8 +164,8 @@ impl MemberChanges {
         let mut voters = members.voters.last().cloned().unwrap_or_default();
         voters.insert(id);
         for (known_id, known) in &members.nodes {
-            // The same machine has returned with an empty disk. Remove its old id, which has voted and must not come
-            // back.
+            // A silent member with the same addresses is the same machine, which has returned with an empty disk.
+            // Remove its old id, because that id has voted and must not come back.
             if known.addresses == node.addresses && !running.contains_key(known_id) {
                 tracing::info!(
                     node = known.name,
@@ -195,8 +202,10 @@ impl MemberChanges {
         Ok(changed.map_err(MemberError::raft)?.log_id.index)
     }
 
-    /// Removes a node from the cluster. A follower forwards the request to the leader. A leader that is to be removed
-    /// hands over first, and then forwards it too.
+    /// Removes a node from the cluster. A follower forwards the request to the leader.
+    ///
+    /// A leader that is to be removed first hands over its leadership, and then forwards the request. `force` skips the
+    /// check that the remaining members have all blobs.
     pub(crate) async fn remove(&self, id: u64, force: bool) -> Result<(), MemberError> {
         if self.member.members().voters.last().is_some_and(|voters| voters.iter().eq([&id])) {
             return Err(MemberError::NotAllowed("it is the only node of the cluster"));
@@ -220,6 +229,8 @@ impl MemberChanges {
         let is_voter = self.member.members().voters.iter().any(|voters| voters.contains(&id));
         let Some((node, remaining)) = self.members_without(id).await? else { return Ok(()) };
         if !force {
+            // Check again if the membership has changed, or if the first check took so long that it may have missed new
+            // pushes.
             let is_check_stale =
                 remaining != checked || self.member.runtime.clock.monotonic().saturating_sub(began) > SLOW;
             if is_check_stale {
@@ -239,7 +250,7 @@ impl MemberChanges {
     }
 
     /// The node `id` and the membership without it; `None` if it is not a member. Fails if the remaining running
-    /// members would be no quorum.
+    /// members would not form a quorum.
     async fn members_without(&self, id: u64) -> Result<Option<(Node, Members)>, MemberError> {
         let mut remaining = self.member.members();
         let Some(node) = remaining.nodes.remove(&id) else { return Ok(None) };

@@ -4,7 +4,11 @@
 //! length u32 | length of the header u32 | header, JSON | parts: length u32 | bytes
 //! ```
 //! Integers are little-endian. Releases ignore fields of the header that they do not know. A new kind of request gets a
-//! new [`Request::version`], and is sent only to members that have announced it.
+//! new [`Request::version`], and is sent only to members that have announced support for that version.
+//!
+//! Terms: the *parts* are the binary attachments of a message. The *ledger* is the registry's metadata. The ledger and
+//! the volumes each have a raft group, and `applied` is the index of an entry in a raft log. A *ticket* is a random
+//! number that identifies a proposed command.
 
 use std::io;
 use std::time::Duration;
@@ -33,7 +37,7 @@ pub(crate) const APPLIED_WITHIN: Duration = Duration::from_secs(10);
 /// How often the sender of a long request gets a progress report.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(5);
 
-/// The maximum length of a message: some MiB of entries plus one command of the maximum length.
+/// The maximum length of a message: a few MiB of entries plus one command of the maximum length.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 /// A request of one node to another.
@@ -44,8 +48,10 @@ pub(crate) enum Request {
     Append { vote: Ballot, previous: Option<Position>, committed: Option<Position> },
     /// Raft: vote for a node. With `only_asked`, only say whether the receiver would (pre-vote).
     Vote { vote: Ballot, last: Option<Position>, transfer: bool, only_asked: bool },
-    /// Raft: take over the state of the leader. The snapshot follows, `bytes` long, or the rest of it that
-    /// `transfer` names. With `reports`, the sender understands [`Answer::Installing`].
+    /// Raft: install the leader's snapshot, which is `bytes` long.
+    ///
+    /// The snapshot follows the message, beginning at the offset in `transfer` if there is one. With `reports`, the
+    /// sender understands [`Answer::Installing`].
     Install {
         vote: Ballot,
         progress: AppliedLog,
@@ -55,7 +61,7 @@ pub(crate) enum Request {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         transfer: Option<Transfer>,
     },
-    /// Return how much of the snapshot with this id an interrupted [`Request::Install`] has left.
+    /// Return how many bytes of the snapshot with this id arrived before a [`Request::Install`] was interrupted.
     Received { id: u64 },
     /// Raft: become the leader.
     Lead { vote: Ballot, node: u64, last: Option<Position> },
@@ -72,7 +78,7 @@ pub(crate) enum Request {
         #[serde(default)]
         returns: bool,
     },
-    /// Remove a node from the cluster; with `force` also while the others lack blobs. With `reports`, the sender
+    /// Remove a node from the cluster; with `force`, even if the other members lack blobs. With `reports`, the sender
     /// understands [`Answer::Checking`].
     Remove {
         id: u64,
@@ -109,14 +115,13 @@ pub(crate) enum Request {
     Has { digests: Vec<Digest>, applied: u64 },
     /// Return when the images of a repository were last used.
     Uses { repository: RepositoryName },
-    /// Return which of these blobs and manifests a push relies on. The sender is about to remove the rest.
+    /// The sender is about to remove these blobs and manifests. Return those that a push relies on, so that they stay.
     Wanted { content: Vec<(RepositoryName, Digest)> },
     /// Send a blob from `offset` on. It follows the answer.
     Read { digest: Digest, offset: u64 },
     /// Return the status of an upload, if the receiver has it.
     FindUpload { id: String },
-    /// Append to an upload. This request and the next two are those of [`dockless_store::shared_uploads`], which answers
-    /// them.
+    /// Append to an upload. [`dockless_store::shared_uploads`] answers this request and the next two.
     WriteUpload { id: String, at: Option<u64> },
     /// Send the bytes of an upload.
     ReadUpload { id: String },
@@ -124,14 +129,14 @@ pub(crate) enum Request {
     CancelUpload { id: String },
     /// A request about volumes.
     Volumes(VolumeRequest),
-    /// Send a part of a layer, as the only part of the answer.
+    /// Send a piece of a layer, such as its index or a byte range. The piece is the only attachment of the answer.
     LayerPart(PartRequest),
     /// Answer a query of [`dockless_registry::jobs::Queries`].
     Query { kind: String, body: serde_json::Value },
 }
 
 impl Request {
-    /// The first version of the messages that has this request.
+    /// The protocol version that introduced this request.
     pub(crate) const fn version(&self) -> u8 {
         match self {
             Self::Append { .. }
@@ -166,9 +171,9 @@ impl Request {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum VolumeRequest {
-    /// For the raft of volumes. The state of [`Request::Install`] is in the parts.
+    /// A raft message for the group of volumes. For [`Request::Install`], the snapshot is in the parts.
     Raft(Box<Request>),
-    /// For the leader of the ledger: found the group.
+    /// For the leader of the ledger: create the raft group of volumes.
     Found,
     /// For the leader of the group: make these nodes its voters.
     SetMembers(Vec<(u64, Node)>),
@@ -180,14 +185,16 @@ pub(crate) enum VolumeRequest {
     Hold { files: Vec<ChunkId>, applied: u64 },
     /// Send a file in the parts.
     Fetch(ChunkId),
-    /// Pass the request in the parts to the holder of a lease, and send its response in the parts.
+    /// Pass the request in the parts to the node that holds the volume's lease (the right to write it). Send that
+    /// node's response in the parts.
     Call { name: VolumeName, token: u64 },
 }
 
 /// Lets the transfer of a snapshot resume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Transfer {
-    /// Random, and the same only for the same bytes.
+    /// A random number that identifies the snapshot file. Two transfers have the same id only if they send the same
+    /// bytes.
     pub(crate) id: u64,
     /// Where the bytes begin: 0, or the result of [`Request::Received`].
     pub(crate) offset: u64,
@@ -207,7 +214,7 @@ pub(crate) enum Answer {
     Installed {
         vote: Ballot,
     },
-    /// The bytes of [`Request::Received`].
+    /// The number of bytes that [`Request::Received`] asked about.
     Received(u64),
     /// The check before a removal continues, and has checked this many blobs. Another answer follows.
     Checking(u64),
@@ -261,7 +268,8 @@ pub(crate) enum Proposed {
     Taken,
     /// The command is not in the log, and will not get there.
     Refused,
-    /// The outcome is unknown. Once an entry of a later term is applied, the command is in the log or never will be.
+    /// The outcome is unknown. Once an entry of a later term is applied, the command either is in the log or never will
+    /// be.
     Unknown,
 }
 
@@ -277,16 +285,16 @@ pub(crate) struct Seen {
     /// The number of the last entry that the node knows to be committed. A leader whose disk hangs has not applied it.
     #[serde(default)]
     pub(crate) committed: u64,
-    /// Blobs, and chunks of volumes, that it still has to copy.
+    /// The number of blobs and volume chunks that the node still has to copy.
     pub(crate) missing: u64,
     /// Whether it accepts changes.
     pub(crate) writable: bool,
-    /// False only if the node is sure that the sender of the request is no member.
+    /// False only if the node is sure that the sender of the request is not a member.
     pub(crate) knows_you: bool,
-    /// Why the sender of the request must take no part.
+    /// Why the sender of the request is excluded from the cluster, if it is.
     #[serde(default)]
     pub(crate) excludes_you: Option<Exclusion>,
-    /// Whether the node itself takes no part.
+    /// Whether the node itself is excluded from the cluster.
     #[serde(default)]
     pub(crate) excluded: bool,
     /// The end of its log.
@@ -353,7 +361,7 @@ pub(crate) async fn receive<T: DeserializeOwned>(
 }
 
 fn put_length(bytes: &mut Vec<u8>, length: usize) {
-    // Bounded by the longest message.
+    // The length always fits, because `send` has checked it against `MESSAGE_BYTES_MAX`.
     bytes.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes());
 }
 
@@ -368,7 +376,8 @@ fn take_part(bytes: &mut Bytes) -> io::Result<Bytes> {
     Ok(part)
 }
 
-/// What a founder says of itself before it is in a cluster.
+/// The answer to `Request::Greet`. The founders (the first nodes of a cluster) use it to decide which of them creates
+/// the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     /// Whether it is in the cluster.
@@ -383,9 +392,9 @@ pub(crate) struct Greeting {
 pub(crate) enum Phase {
     /// Lead all members through the other phases.
     Coordinate,
-    /// Accept the secret too.
+    /// Accept the new secret in addition to the current one.
     Stage,
-    /// Accept only this secret.
+    /// Accept only the new secret.
     Commit,
 }
 

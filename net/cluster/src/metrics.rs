@@ -14,7 +14,7 @@ use crate::member::Member;
 /// Gauges with the id and the name of a node as labels.
 type ByNode = Family<[(&'static str, String); 2], Gauge>;
 
-/// Reads the state of the raft when the metrics are requested. A node that is in no cluster has none of them.
+/// Reads the state of the raft when the metrics are requested. A node that is in no cluster exports no cluster metrics.
 struct ClusterCollector(Weak<Cluster>);
 
 impl Cluster {
@@ -93,7 +93,7 @@ struct Lag {
     changes: u64,
 }
 
-/// What each other node still has to receive. Only the leader knows.
+/// How many log entries each other node still has to receive. The list is empty unless this node is the leader.
 fn lags(member: &Member) -> Vec<Lag> {
     let nodes = member.members().nodes;
     let metrics = member.raft.metrics();

@@ -1,4 +1,6 @@
 //! Sends the raft's messages and snapshots to the other nodes, on connections that only the raft uses.
+//!
+//! There are two raft groups: one for the ledger (the registry's metadata), and one for volumes.
 
 use std::io;
 use std::path::PathBuf;
@@ -32,20 +34,21 @@ use crate::rollback::ElectionFloor;
 /// How long a node may take to store entries.
 const APPEND_MAX: Duration = Duration::from_secs(10);
 
-/// Bytes per second of the slowest link over which the longest entries still arrive.
+/// The slowest supported link, in bytes per second. The time limit for appending entries grows with their size at this
+/// rate.
 const SLOWEST_RATE: usize = 128 << 10;
 
-/// How long a node may take to answer any other request.
+/// How long a node may take to answer a heartbeat, a vote request or a leadership transfer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// How long a node may report no progress while it installs a snapshot. Earlier releases report none until they are
-/// done.
+/// How long a node may stay silent while it installs a snapshot. Nodes with an earlier release report no progress until
+/// they are done.
 const INSTALL_MAX: Duration = Duration::from_secs(600);
 
 /// How long a write of snapshot bytes may block.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
-/// Bytes of a snapshot that are read at once.
+/// The number of snapshot bytes that are read at once.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Makes a [`Link`] to each node.
@@ -53,6 +56,7 @@ const PIECE_BYTES: usize = 1 << 20;
 pub(crate) struct Network {
     pub(crate) runtime: Runtime,
     pub(crate) peers: Arc<Peers>,
+    /// The log entry that this node must have before it may ask for votes.
     pub(crate) election_floor: Arc<ElectionFloor>,
     /// `None` for the raft of volumes.
     pub(crate) ledger: Option<LedgerSnapshots>,
@@ -64,6 +68,7 @@ pub(crate) struct LedgerSnapshots {
     pub(crate) replica: Arc<Replica>,
     /// The directory in which snapshots are written before they are sent.
     pub(crate) outgoing: PathBuf,
+    /// Keeps the log from being purged while a snapshot is transferred.
     pub(crate) log_hold: Arc<LogHold>,
 }
 
@@ -147,7 +152,7 @@ impl Link {
         Ok(VoteResponse { vote: vote.into(), vote_granted: granted, last_log_id: last.map(Into::into) })
     }
 
-    /// Writes the state as a file.
+    /// Writes a snapshot of the ledger to a file.
     async fn write_state(
         &self,
         meta: SnapshotMetaOf<Types>,
@@ -176,7 +181,8 @@ impl Link {
         runtime.blocking("raft-send", write).await.map_err(io::Error::other)?
     }
 
-    /// The bytes of the snapshot `id` that the node has. Earlier releases keep none.
+    /// Asks the node how many bytes of the snapshot `id` it already has. Returns 0 for an earlier release, which cannot
+    /// resume a transfer.
     async fn received(&self, vote: Vote, id: u64) -> io::Result<u64> {
         let peers = &self.network.peers;
         let request = Request::Received { id };
@@ -195,7 +201,7 @@ impl Link {
         }
     }
 
-    /// Sends the state, or the part of it that an interrupted transfer has left.
+    /// Sends a snapshot of the ledger. After an interrupted transfer, sends only the remaining bytes.
     async fn send_state(&self, vote: Vote, snapshot: SnapshotOf<Types, State>) -> io::Result<Vote> {
         let runtime = &self.network.runtime;
         let LedgerSnapshots { log_hold, .. } = self.network.ledger.as_ref().ok_or_else(foreign_snapshot)?;
@@ -313,6 +319,7 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        // A snapshot of the volumes is sent inside the request, so no bytes follow it.
         if let State::Volumes(state) = snapshot.snapshot {
             let progress = AppliedLog::new(snapshot.meta.last_log_id, &snapshot.meta.last_membership);
             let request =

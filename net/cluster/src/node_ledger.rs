@@ -15,11 +15,11 @@ use crate::ledger::RaftLedger;
 enum Current {
     Alone(Arc<LocalLedger>),
     Cluster(Arc<RaftLedger>),
-    /// One ledger is replacing the other. Readers see this last view meanwhile.
+    /// One ledger is replacing the other. Meanwhile, readers see this view, the last state of the old ledger.
     Between(View),
 }
 
-/// The ledger of a node, alone or in a cluster. Changes wait while it joins one.
+/// The ledger of a node, alone or in a cluster. Changes wait while the node joins a cluster.
 pub struct NodeLedger {
     runtime: Runtime,
     current: RwLock<Current>,
@@ -69,7 +69,7 @@ impl NodeLedger {
         }
     }
 
-    /// Forwards the numbers of the commands that `current` applies to the subscribers of this ledger.
+    /// Each time `current` applies a command, passes the command's index on to the subscribers of this ledger.
     fn follow(&self, current: &Current) {
         let mut from = match current {
             Current::Alone(ledger) => ledger.applied(),
@@ -86,7 +86,7 @@ impl NodeLedger {
         });
     }
 
-    /// Waits for the running changes, and holds back new changes until the result is dropped.
+    /// Waits for the running changes, and holds back new changes until the returned `Switch` is dropped.
     pub(crate) async fn switch(&self) -> Switch<'_> {
         Switch { ledger: self, _guard: self.switching.write().await }
     }
@@ -130,7 +130,7 @@ impl Ledger for NodeLedger {
     fn check(&self) -> Result<(), LedgerError> {
         match self.ledger() {
             Ok(ledger) => ledger.check(),
-            // A switch is no failure: changes only wait for a moment.
+            // A switch is not a failure: changes only wait for a moment.
             Err(_) => Ok(()),
         }
     }

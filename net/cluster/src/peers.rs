@@ -43,21 +43,24 @@ impl Dial for SecureDial {
     }
 }
 
-/// Whether a request is sent again on a new connection after a kept one has failed.
+/// Whether a request is sent again on a new connection after it has failed on a reused idle connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeat {
     Allowed,
     Never,
 }
 
-/// Keeps connections for later requests.
+/// Sends requests to other nodes, and keeps idle connections for reuse.
 pub(crate) struct Peers {
     runtime: Runtime,
     dial: Arc<dyn Dial>,
     own_key: String,
-    /// The addresses that members last announced, by key. The raft learns new addresses only with a quorum, and its
-    /// existing links never learn them.
+    /// The addresses that members last announced, by public key.
+    ///
+    /// They are kept here because raft learns new addresses only with a quorum, and its existing links never learn
+    /// them.
     announced: Mutex<HashMap<String, Vec<String>>>,
+    /// The idle connections to each node, by public key.
     idle: Mutex<HashMap<String, Vec<PeerStream>>>,
 }
 
@@ -74,8 +77,10 @@ impl Peers {
         self.announced.lock().insert(node.key.clone(), addresses.to_vec());
     }
 
-    /// A new connection to a node, by the first of its addresses that answers with its key.
+    /// Opens a new connection to a node. Dials all its addresses at once, and uses the first at which the node answers
+    /// with the expected key.
     pub(crate) async fn connect(&self, node: &Node) -> io::Result<PeerStream> {
+        // An empty key means that the node's key is not known yet. Any other node is then accepted.
         let key = Some(node.key.as_str()).filter(|key| !key.is_empty());
         let mut addresses = self.announced(node).unwrap_or_default();
         addresses.retain(|address| !node.addresses.contains(address));
@@ -94,7 +99,8 @@ impl Peers {
 
     async fn connect_to(&self, address: &str, key: Option<&str>) -> io::Result<PeerStream> {
         let (remote_key, stream) = self.dial.dial(address).await?;
-        // An address such as that of a container bridge exists on every machine, and leads back here.
+        // Refuse a connection to the wrong node, including this node itself. Some addresses, such as that of a
+        // container bridge, exist on every machine and lead back here.
         if remote_key == self.own_key || key.is_some_and(|key| remote_key != key) {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
@@ -104,7 +110,7 @@ impl Peers {
         Ok(stream)
     }
 
-    /// Sends a request and receives the answer within `limit`. The node may get it twice.
+    /// Sends a request and receives the answer within `limit`. The node may get the request twice.
     pub(crate) async fn ask(
         &self,
         node: &Node,
@@ -116,7 +122,7 @@ impl Peers {
         Ok(answer)
     }
 
-    /// As [`Peers::ask`], with the parts of the answer.
+    /// Like [`Peers::ask`], but also returns the parts (binary attachments) of the answer.
     pub(crate) async fn exchange(
         &self,
         node: &Node,

@@ -1,4 +1,5 @@
-//! The problems of a member of a cluster. The ledger itself reports a missing quorum.
+//! The problems that a cluster member reports to the operator. A missing quorum is not among them, because the ledger
+//! (the store of the registry's metadata) reports it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use dockless_runtime::{Impact, Problem, ProblemKind};
 
 use crate::cluster::Cluster;
 
+/// A new member is still copying the content of its cluster.
 const FILLING: ProblemKind = ProblemKind {
     code: "copies",
     impact: Impact::Pulls,
@@ -32,8 +34,8 @@ const LOST: ProblemKind = ProblemKind::warning(
     "start them again, or run `dockless cluster remove` for those that are gone for good",
 );
 
-/// The variant for a lost quorum, without which no member can be removed.
-const LOST_WITH_QUORUM: ProblemKind = ProblemKind {
+/// Replaces `LOST` when the quorum is lost too. The remedy differs, because no member can be removed without a quorum.
+const LOST_NO_QUORUM: ProblemKind = ProblemKind {
     remedy: "start them again; the problem of the ledger says what to do if they are gone for good",
     ..LOST
 };
@@ -50,6 +52,7 @@ impl Cluster {
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let Some(member) = self.member() else { return Vec::new() };
+        // A node that is excluded from its cluster, for example after its removal, has none of these problems.
         if member.exclusion().is_some() {
             return Vec::new();
         }
@@ -70,7 +73,8 @@ impl Cluster {
         let others = member.others();
         let lost: Vec<_> =
             others.iter().filter(|(id, _)| failed.is_lost(**id)).map(|(id, node)| node.label(*id)).collect();
-        let kind = if member.check().is_ok() || member.is_left_behind() { &LOST } else { &LOST_WITH_QUORUM };
+        // The cluster has a quorum if this node accepts changes, or if the other members have gone on without it.
+        let kind = if member.check().is_ok() || member.is_left_behind() { &LOST } else { &LOST_NO_QUORUM };
         if !lost.is_empty() {
             problems.push(kind.with(lost.join(", ")));
         }

@@ -16,27 +16,29 @@ use crate::entry::Node;
 /// The newest versions that a release understands. It understands all earlier ones too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Versions {
-    /// The version of the ledger's records.
+    /// The version of the records in the ledger (the registry's metadata).
     pub(crate) records: u8,
     /// The version of the requests between members ([`Request::version`](crate::message::Request::version)).
     pub(crate) messages: u8,
     /// The version of the settings in the ledger; 0 if the release ignores them.
     #[serde(default)]
     pub(crate) settings: u8,
-    /// The version of the pages and checkpoints of volumes; version 1 has patches.
+    /// The version of the storage format of volumes. Version 1 adds patches, which store changed blocks on top of a
+    /// chunk.
     #[serde(default)]
     pub(crate) volumes: u8,
 }
 
 impl Versions {
-    /// This release.
+    /// The versions of this release.
     pub(crate) const OWN: Self = Self {
         messages: 6,
         records: record::v7::VERSION,
         settings: dockless_rest::settings::LEVEL,
         volumes: 1,
     };
-    /// Releases that announce nothing. Also assumed for a member that has not answered yet.
+    /// The versions of the releases that announce no profile. They are also assumed for a member that has not answered
+    /// yet.
     pub(crate) const BASELINE: Self = Self { records: 4, messages: 1, settings: 0, volumes: 0 };
 }
 
@@ -46,7 +48,7 @@ pub(crate) struct Profile {
     pub(crate) release: String,
     pub(crate) versions: Versions,
     pub(crate) policy: Policy,
-    /// `None` from earlier releases, and while the member starts.
+    /// The jobs that the member offers to run. `None` if it has an earlier release, or is still starting.
     #[serde(default)]
     pub(crate) jobs: Option<Offers>,
 }
@@ -70,16 +72,18 @@ pub(crate) struct Announcement {
 pub struct Policy {
     /// The rules for immutable tags: a pattern of repositories and a pattern of tags.
     pub(crate) immutable: Vec<(String, String)>,
+    /// How long garbage collection keeps unused content.
     pub(crate) grace: Duration,
     /// When a manifest without a tag expires; `None` means never.
     pub(crate) untagged_after: Option<Duration>,
-    /// The repositories and `untagged_after` of each retention rule, if any of them has one.
+    /// For each retention rule, its repository pattern and how long it keeps a manifest without a tag. Empty if no rule
+    /// sets such a time.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     untagged_rules: Vec<(String, Option<Duration>)>,
     /// The retention rules. Like the quotas, they are only compared between members.
     pub(crate) retention: Vec<Value>,
     quotas: Vec<Value>,
-    /// A hash of all settings of the registry in the member's configuration; `None` if it has not told.
+    /// A hash of all registry settings in the member's configuration; `None` if the member has not announced one.
     pub(crate) rules: Option<u64>,
 }
 
@@ -111,9 +115,8 @@ impl Policy {
     /// How long this policy keeps a manifest without a tag.
     pub(crate) fn untagged_for(&self, repository: &RepositoryName) -> Duration {
         let matches =
-            |names: &str| Pattern::parse(names).is_ok_and(|names| names.matches(repository.as_str()));
-        let of_rule =
-            self.untagged_rules.iter().find(|(names, _)| matches(names)).and_then(|(_, time)| *time);
+            |text: &str| Pattern::parse(text).is_ok_and(|pattern| pattern.matches(repository.as_str()));
+        let of_rule = self.untagged_rules.iter().find(|(text, _)| matches(text)).and_then(|(_, time)| *time);
         of_rule.or(self.untagged_after).unwrap_or(Duration::MAX)
     }
 

@@ -1,4 +1,7 @@
 //! Puts commands into the raft log through the leader, and finds out what became of them.
+//!
+//! Each command has a ticket: a random number that is stored in its log entry. When this node applies the entry, the
+//! ticket delivers the outcome to the waiting caller. To *offer* a command is to send it to the leader.
 
 use std::time::Duration;
 
@@ -26,7 +29,7 @@ const OFFER_MAX: Duration = Duration::from_secs(2);
 /// How long a command waits for its outcome.
 const OUTCOME_MAX: Duration = Duration::from_secs(30);
 
-/// A longer command is sent alone, so that a batch fits into a message.
+/// A command that is longer than this is sent alone, so that a batch fits into a message.
 const BATCHED_BYTES_MAX: usize = 64 << 10;
 
 /// What became of a proposal.
@@ -44,14 +47,15 @@ fn unconfirmed() -> LedgerError {
     )
 }
 
-/// Sends proposals to their leader, and returns what it says of each.
+/// Sends proposals to the leader, and returns the leader's answer for each proposal.
 ///
-/// They are not sent again after a failure: a refusal of the second attempt would say nothing about the first.
+/// The request is not repeated after a failure, because the leader could refuse the second attempt although it had
+/// accepted the first.
 async fn send(peers: &Peers, leader: &Node, request: &Request, records: &[Bytes]) -> Vec<Proposed> {
     let common_outcome = match peers.exchange(leader, request, records, OFFER_MAX, Repeat::Never).await {
         Ok((Answer::ProposedAll(outcomes), _)) if outcomes.len() == records.len() => return outcomes,
         Ok((Answer::Proposed(proposed), _)) => proposed,
-        // Nothing was sent to a node that cannot be reached.
+        // A refused connection means that nothing was sent, so the proposals are certainly not in the log.
         Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => Proposed::Refused,
         _ => Proposed::Unknown,
     };
@@ -89,7 +93,8 @@ impl Proposer<'_> {
                 continue;
             };
             let proposal = Proposal { ticket: number, record: record.clone() };
-            // A leader without a majority does not answer. The ticket then tells the outcome of the command.
+            // The offer has a time limit, because a leader without a majority does not answer. The ticket then delivers
+            // the outcome of the command.
             let mut offered = self.offer_within(leader, &proposal).await;
             if offered == Proposed::Refused {
                 clock.sleep(RETRY_AFTER).await;
@@ -99,6 +104,8 @@ impl Proposer<'_> {
                 let is_taken = offered == Proposed::Taken;
                 match self.outcome(&mut ticket, leader, until, is_taken).await? {
                     Outcome::Applied(applied) => {
+                        // The applied command proves that this node follows a quorum. Before returning, wait for the
+                        // other nodes to apply it too.
                         member.note_agreement();
                         member.until_shown(applied.index).await;
                         return Ok(applied);

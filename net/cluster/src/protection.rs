@@ -1,5 +1,5 @@
-//! Keeps a member from deleting what the settings of another member protect. The member's registry enforces its own
-//! settings.
+//! Keeps a member from deleting what the settings of another member protect. This module adds only the settings of the
+//! other members, because each member's registry enforces that member's own settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use dockless_registry::access::Pattern;
 use crate::profile::Policy;
 use crate::raft_member::RaftMember;
 
-/// Tags of one manifest that are checked for immutable ones. A manifest with more is kept.
+/// The maximum number of a manifest's tags that are checked for immutability. A manifest with this many tags is not
+/// deleted if any of them could be immutable.
 const TAGS_CHECKED_MAX: usize = 10_000;
 
 /// The outcome of a command that must not be proposed; `None` lets the command go ahead.
@@ -24,7 +25,8 @@ pub(crate) struct Protection {
 }
 
 impl Protection {
-    /// The policies of other members that differ from this node's policy; `None` for a member whose policy is unknown.
+    /// Returns the other members' policies, except those that equal this node's policy. An element is `None` for a
+    /// member whose policy is unknown.
     pub(crate) fn other_policies(&self) -> Vec<Option<Policy>> {
         let others = self.member.others();
         let roster = self.member.roster.get();
@@ -71,7 +73,11 @@ impl Protection {
             }
             Command::RemoveUnused { repository, digest, kind, .. } => {
                 let Some(unused) = view.unused_since(*kind, repository, digest)? else { return Ok(None) };
+                // `Released` means that the manifest's tag, or a manifest that referenced it, was deleted. Such a
+                // manifest gets only the grace period, like a blob.
                 let is_untagged = *kind == ReferenceKind::Manifest && unused.cause != UnusedCause::Released;
+                // An unknown policy (`None`) is assumed to keep untagged manifests forever, and to have this node's
+                // grace period.
                 let kept_for = |policy: Option<&Policy>| {
                     if is_untagged {
                         policy.map_or(Duration::MAX, |policy| policy.untagged_for(repository))
@@ -84,7 +90,7 @@ impl Protection {
                 let used_ms = unused.since_ms.max(view.pulled(repository, digest)?.unwrap_or(0));
                 let age = Duration::from_millis(self.member.runtime.clock.unix_ms().saturating_sub(used_ms));
                 let is_kept_by_others = longest > kept_for(Some(own_policy)) && age < longest;
-                // The command then succeeds without removing anything.
+                // If another member would still keep the content, the command succeeds without removing anything.
                 if is_kept_by_others { Ok(Some(Ok(Vec::new()))) } else { Ok(None) }
             }
             _ => Ok(None),
@@ -95,7 +101,7 @@ impl Protection {
 /// The tags of a repository that only other members make immutable.
 struct ImmutableTags {
     repository: RepositoryName,
-    /// `None` is a pattern of a later release, which may match any tag.
+    /// `None` stands for a pattern of a later release that this node cannot parse. It is assumed to match every tag.
     patterns: Vec<Option<Pattern>>,
 }
 
@@ -104,8 +110,8 @@ impl ImmutableTags {
         let rules = others.iter().flatten().flat_map(|policy| &policy.immutable);
         let patterns = rules
             .filter(|rule| !own_policy.immutable.contains(rule))
-            .filter(|(names, _)| {
-                Pattern::parse(names).ok().is_none_or(|names| names.matches(repository.as_str()))
+            .filter(|(repositories, _)| {
+                Pattern::parse(repositories).ok().is_none_or(|pattern| pattern.matches(repository.as_str()))
             })
             .map(|(_, tags)| Pattern::parse_tags(tags).ok());
         Self { repository: repository.clone(), patterns: patterns.collect() }
@@ -117,7 +123,8 @@ impl ImmutableTags {
             .any(|pattern| pattern.as_ref().is_none_or(|pattern| pattern.matches(tag.as_str())))
     }
 
-    /// Rejects moving one of `tags` to `target`, or deleting it if there is no target.
+    /// Rejects the command if it would move an immutable tag among `tags` to `target`. A `target` of `None` means that
+    /// the command deletes the tags.
     fn check(&self, view: &View, tags: &[Tag], target: Option<&Digest>) -> Result<Verdict, LedgerError> {
         for tag in tags.iter().filter(|tag| self.contains(tag)) {
             if let Some(current) = view.tag(&self.repository, tag)?

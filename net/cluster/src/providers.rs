@@ -1,4 +1,4 @@
-//! Which nodes of the cluster have a blob or manifest.
+//! Finds out which nodes of the cluster have a blob or manifest.
 
 use dockless_oci::Digest;
 use dockless_rest::nodes::Provider;
@@ -16,19 +16,18 @@ const ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 impl Cluster {
     /// The nodes that have a blob or manifest now. A node that does not answer is left out.
     ///
-    /// # Errors
-    /// [`ClusterError::Alone`], or the ledger cannot be read.
+    /// # Errors [`ClusterError::Alone`], or the registry's metadata cannot be read.
     pub fn providers<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<Vec<Provider>, ClusterError>> {
         Box::pin(async move {
             let member = self.member().ok_or(ClusterError::Alone)?;
-            let holders = member.replica.view().manifest_holders(digest, 1)?;
+            let manifest_repositories = member.replica.view().manifest_holders(digest, 1)?;
             let nodes = member.members().nodes;
             let asking = nodes.iter().map(async |(id, node)| {
-                let is_blob = holders.is_empty();
+                let is_blob = manifest_repositories.is_empty();
                 let has_content = if is_blob {
                     member.copies.has_blob(node, digest).await
                 } else {
-                    // All nodes have the same manifests.
+                    // All nodes have the same manifests, so it is enough that the node answers.
                     member.status_of(node).await.is_some()
                 };
                 has_content.then(|| Provider::Node {

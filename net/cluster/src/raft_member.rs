@@ -1,4 +1,9 @@
-//! This node in the raft group of its cluster: what it knows of the leader and the members. All other parts use it.
+//! This node in the raft group of its cluster: what it knows of the leader and the members. All other components of a
+//! member use this module.
+//!
+//! The raft group replicates the ledger. The ledger is the registry's metadata; each node keeps it in database tables.
+//! Volumes have a second raft group. To *cut* the log is to purge its old entries. The *roster* is a file with what
+//! this node has learned outside the log.
 
 mod proposals;
 mod visible;
@@ -37,18 +42,21 @@ use crate::rollback::ElectionFloor;
 use crate::roster::{Exclusion, RosterFile};
 use crate::volume_group::MemberVolumes;
 
-/// The interval of the leader's heartbeats, and how long the others wait for one before they elect another leader.
+/// The interval of the leader's heartbeats.
 const HEARTBEAT_MS: u64 = 100;
+/// The shortest time for which a follower waits for a heartbeat before it starts an election.
 const ELECTION_MIN_MS: u64 = 300;
+/// The longest time for which a follower waits for a heartbeat before it starts an election.
 const ELECTION_MAX_MS: u64 = 600;
 
-/// The number of entries after which the log is cut, and how many older entries are kept for nodes that are a little
-/// behind.
+/// The number of entries after which the log is cut.
 const CUT_AFTER_ENTRIES: u64 = 10_000;
+/// The number of entries that a cut keeps for nodes that are a little behind.
 const KEPT_ENTRIES: u64 = 1_000;
 
-/// Bytes of commands in memory after which the log is cut early, and how many entries are kept then.
+/// The log is cut early when its commands take more bytes of memory than this.
 const CUT_AFTER_BYTES: usize = 64 << 20;
+/// The number of entries that an early cut keeps.
 const KEPT_ENTRIES_MIN: u64 = 16;
 
 /// A leader refuses writes if no majority has answered it for this long.
@@ -66,7 +74,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(5);
 /// The polling interval while waiting for a state of the raft.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// How long the old leader waits for the next one when it stops.
+/// How long a leader that hands over waits for its successor to take over.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
 /// The content of this node, once its registry has started.
@@ -102,7 +110,7 @@ pub(crate) struct RaftMember {
     pub(crate) changing_members: tokio::sync::Mutex<()>,
     pub(crate) roster: RosterFile,
     pub(crate) election_floor: Arc<ElectionFloor>,
-    /// Whether the other members know another running node by this one's key.
+    /// Whether the other members report that a second running node has this node's key.
     pub(crate) is_duplicate: AtomicBool,
     pub(crate) stop: ShutdownTrigger,
     pub(crate) stopping: Shutdown,
@@ -115,10 +123,12 @@ pub(crate) fn config() -> Result<Arc<Config>, openraft::ConfigError> {
         election_timeout_min: ELECTION_MIN_MS,
         election_timeout_max: ELECTION_MAX_MS,
         enable_pre_vote: Some(true),
-        // A leader sends entries before its own disk has them. If it led again in the same term after a power cut, it would
-        // write other entries under the numbers that the others have already.
+        // A restarted leader must be elected again, because a leader sends entries before its own disk has them. If it
+        // led again in the same term after a power cut, it would write different entries at indexes that the followers
+        // already have.
         enable_leader_restore: Some(false),
-        // A follower whose disk was rolled back gets the entries again; see `rollback`.
+        // A follower whose disk was rolled back gets the entries again. The `rollback` module keeps elections safe in
+        // that case.
         allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(CUT_AFTER_ENTRIES),
         max_in_snapshot_log_to_keep: KEPT_ENTRIES,
@@ -138,7 +148,7 @@ impl RaftMember {
         }
     }
 
-    /// Waits for a condition, at most for `limit` and until the stop; returns whether it holds.
+    /// Waits until a condition holds, `limit` has passed, or the node stops. Returns whether the condition holds.
     pub(crate) async fn wait_until(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
         let until = self.runtime.clock.monotonic() + limit;
         while !holds() {
@@ -155,7 +165,7 @@ impl RaftMember {
         *self.replica.applied().borrow()
     }
 
-    /// The leader of whom this node knows, with its term.
+    /// The leader that this node knows of, with its term.
     pub(crate) fn leader(&self) -> Option<LeaderId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -163,7 +173,7 @@ impl RaftMember {
         (metrics.vote.committed && metrics.current_leader == Some(leader.node_id)).then_some(leader)
     }
 
-    /// Whether a leader has contacted this node, which may not know the members yet.
+    /// Whether a leader has contacted this node. That can happen before this node knows the members.
     pub(crate) fn has_heard_leader(&self) -> bool {
         self.raft.metrics().borrow_watched().vote.committed
     }
@@ -180,13 +190,13 @@ impl RaftMember {
         nodes
     }
 
-    /// The members as of the last applied entry; `None` if the tables do not say.
+    /// The members as of the last applied entry; `None` if they cannot be read from the tables.
     pub(crate) fn applied_members(&self) -> Option<Members> {
         let Ok(Some(row)) = self.replica.progress() else { return None };
         Some(from_json::<AppliedLog>(&row, "progress in the tables").ok()?.members)
     }
 
-    /// Whether a node is or may become a member, by the log and the tables of this node.
+    /// Whether a node is or may become a member, according to this node's log and tables.
     pub(crate) fn has_member(&self, id: u64) -> bool {
         self.members().nodes.contains_key(&id)
             || self.applied_members().is_none_or(|members| members.nodes.contains_key(&id))
@@ -225,6 +235,7 @@ impl RaftMember {
             && (engine.is_none() || self.volumes.applied() >= volumes);
         let missing_blobs = self.backlog.missing.load(Ordering::Relaxed);
         let missing_files = missing_blobs + engine.map_or(0, |engine| engine.chunks_to_copy());
+        // Files count as lost if every other member lacks at least as many, and no member could send the missing blobs.
         let lacks_only_lost_files = missing_files <= lacked_by_all
             && (missing_blobs == 0 || self.filling.lacks_only_lost_blobs.load(Ordering::Relaxed));
         let is_filled = has_entries && lacks_only_lost_files;
@@ -242,7 +253,7 @@ impl RaftMember {
         Err(LedgerError::Unavailable("this node has not joined its cluster yet: try again later".to_owned()))
     }
 
-    /// Why this node takes no part in the cluster.
+    /// Why this node is excluded from the cluster; `None` if it is not.
     pub(crate) fn exclusion(&self) -> Option<Exclusion> {
         let duplicate = self.is_duplicate.load(Ordering::Relaxed).then_some(Exclusion::Duplicate);
         self.roster.get().exclusion.or(duplicate)
@@ -250,6 +261,7 @@ impl RaftMember {
 
     /// Ends this node's part in the cluster for good.
     pub(crate) fn exclude(&self, exclusion: Exclusion) {
+        // Support no candidate in any further election of either raft group.
         self.election_floor.set(None);
         self.volumes.election_floor.set(None);
         self.roster.update(|roster| roster.exclusion = roster.exclusion.or(Some(exclusion)));
@@ -279,6 +291,7 @@ impl RaftMember {
     /// The status of this node.
     pub(crate) fn own_status(&self) -> Seen {
         let applied = self.applied();
+        // Whether the count of missing blobs covers all applied entries.
         let is_compared = match self.content.get() {
             Some(_) => self.backlog.compared.load(Ordering::Relaxed) >= applied,
             None => has_no_blobs(&self.replica.view()),
@@ -373,12 +386,14 @@ impl RaftMember {
                 return;
             }
             let leader = self.leader();
+            // The term and the entry that this node must reach; `None` if no leader with a majority answers.
             let goal = match leader {
                 Some(leader) => self.leader_progress(leader).await.map(|index| (leader.term, index)),
                 None => None,
             };
             self.contact.note_leader_answer(goal.is_some());
-            // A new leader has all acknowledged changes only after the first entry of its own term.
+            // Wait for an entry of the leader's own term too. Only after that entry has a new leader committed all
+            // acknowledged changes.
             if let Some((term, index)) = goal
                 && self.wait_until(AGREED_WITHIN, || self.has_applied(term, index)).await
             {
@@ -449,6 +464,7 @@ impl RaftMember {
         }
     }
 
+    /// Reports each member's progress to the log hold, which delays a cut while a member catches up.
     fn review_log_hold(&self) {
         let matched = {
             let metrics = self.raft.metrics();
@@ -469,7 +485,7 @@ impl RaftMember {
         }
     }
 
-    /// Makes the running voter with the longest log the leader.
+    /// Transfers the leadership to the running voter that has the longest log.
     pub(crate) async fn hand_over(&self) {
         let members = self.members();
         let running = self.statuses_of(&members).await;

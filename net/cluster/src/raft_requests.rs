@@ -8,7 +8,9 @@ use crate::member_error::MemberError;
 use crate::message::{Answer, Appended, Request};
 use crate::rollback::ElectionFloor;
 
-/// Passes a request to the raft of the ledger or of volumes. `entries` are those of [`Request::Append`].
+/// Passes a request to one of the two raft groups: the group for the registry's metadata, or the group for volumes.
+///
+/// `entries` are the log entries that came with a [`Request::Append`].
 pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
     raft: &openraft::Raft<Types, M>,
     election_floor: &ElectionFloor,
@@ -31,6 +33,7 @@ pub(crate) async fn answer_raft<M: RaftStateMachine<Types>>(
             })
         }
         Request::Vote { vote, last, transfer, only_asked } => {
+            // Refuse a candidate whose log lacks entries that a running member has already applied.
             election_floor.check(last.map(Into::into))?;
             let request = VoteRequest {
                 vote: vote.into(),

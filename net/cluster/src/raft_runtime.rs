@@ -1,5 +1,6 @@
-//! The tasks and timers of openraft: tokio's, or those of a simulated process. Each call looks up the current runtime,
-//! because openraft cannot be given one.
+//! Provides tasks and timers to openraft. They normally come from tokio. In a simulation, they come from the runtime of
+//! the simulated process, which `ambient::current` returns. Each call looks up that runtime, because openraft has no
+//! way to accept a runtime instance.
 
 #![expect(clippy::disallowed_methods, reason = "outside a simulation, openraft uses tokio directly")]
 
@@ -17,7 +18,7 @@ use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, Instant as _};
 use tokio::sync::oneshot;
 
-/// Where the monotonic clock of a simulation is 0.
+/// The instant that corresponds to time 0 on the monotonic clock of a simulation.
 static SIMULATED_ORIGIN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
 
 #[derive(Debug)]

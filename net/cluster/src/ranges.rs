@@ -1,5 +1,6 @@
-//! Fetches and serves the indexes and spans (parts) of layers, for a node that mounts an image before it has copied the
-//! blobs.
+//! Fetches parts of layers from other members, and serves such parts to them. A node needs the parts when it mounts an
+//! image before it has copied the blobs. A part is, for example, the index of a layer's files, or a span (a byte range
+//! of the layer).
 
 use std::time::Duration;
 
@@ -10,14 +11,17 @@ use crate::copies::BlobCopies;
 use crate::message::{Answer, Request};
 use crate::peers::Repeat;
 
-/// How long a node may take for a span, and for an index, which it may have to build first.
+/// How long a node may take to send a span.
 const SPAN_WITHIN: Duration = Duration::from_secs(10);
+/// How long a node may take to send an index, which it may have to build first.
 const INDEX_WITHIN: Duration = Duration::from_secs(120);
-/// A larger index does not fit into a message, so the node waits for the whole layer.
+/// The size limit of a part. A larger index does not fit into a message, so the requesting node has to wait for the
+/// whole layer.
 const PART_BYTES_MAX: usize = 30 << 20;
 
 impl BlobCopies {
-    /// Asks the other members in turn for a part of a layer.
+    /// Asks the other members in turn for a part of a layer. `is_right` verifies the received bytes. Returns `None` if
+    /// no member has the part.
     pub(crate) async fn fetch_layer_part(
         &self,
         part: &PartRequest,
@@ -26,8 +30,8 @@ impl BlobCopies {
         let limit = if part.part.is_index() { INDEX_WITHIN } else { SPAN_WITHIN };
         let request = Request::LayerPart(part.clone());
         let mut failure = None;
-        // Ask nobody for an unlinked blob. A mirrored image is linked only after its download, and until then no node
-        // has more of it than this node.
+        // Do not ask for a blob that the repository does not list yet. The blobs of a mirrored image are listed only
+        // after their download, and until then no other node has more of them than this node.
         if !self.member.replica.view().blob(&part.repository, &part.digest).is_ok_and(|size| size.is_some()) {
             return Ok(None);
         }
@@ -52,7 +56,8 @@ impl BlobCopies {
         }
     }
 
-    /// The parts of the answer: none if this node does not have the content.
+    /// Returns the requested part as the only element. The result is empty if this node does not have the part, or the
+    /// part is too large.
     pub(crate) async fn answer_layer_part(&self, request: &PartRequest) -> Vec<Bytes> {
         let Some(content) = self.member.content.get() else { return Vec::new() };
         match content.registry.layer_part(request, IndexesFor::SameTrust).await {

@@ -1,8 +1,8 @@
-//! Makes a cluster of one from a member whose cluster has lost its quorum for good.
+//! Recovers a cluster that has lost its quorum for good: one surviving member becomes a cluster of one node.
 //!
-//! The survivor appends a membership with itself as the only voter to its log. It then elects itself and commits the whole
-//! log, including entries that were acknowledged without its knowledge. It takes a new key, so that the raft of the former
-//! members cannot reach it.
+//! The survivor appends an entry to its raft log that makes it the only voter. It then elects itself and commits the
+//! whole log, including entries that were acknowledged without its knowledge. It also takes a new key, so that the raft
+//! messages of the former members cannot reach it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::member_error::MemberError;
 use crate::membership::MemberChanges;
 
 impl Cluster {
-    /// Makes this node the only member. The token stays valid, and other nodes join empty.
+    /// Makes this node the only member. The token stays valid, and other nodes can join with an empty data directory.
     ///
-    /// # Errors
-    /// [`ClusterError::NotRecovered`] if the cluster has a quorum or a better survivor; nothing was changed then.
+    /// # Errors [`ClusterError::NotRecovered`] if the cluster has a quorum, or another running member has later
+    /// changes. In that case nothing was changed.
     pub fn recover(self: &Arc<Self>) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
-            // In a task of its own: a caller that disconnects must not leave the raft stopped.
+            // Run the recovery in a separate task, because a caller that disconnects must not leave the raft stopped.
             let cluster = self.clone();
             let (done, result) = oneshot::channel();
             self.runtime.spawn("cluster recovery", async move {
@@ -39,10 +39,13 @@ impl Cluster {
         let member = self.member().ok_or(ClusterError::Alone)?;
         member.changes.check_survivor().await.map_err(ClusterError::NotRecovered)?;
         member.volume_raft.prepare_volume_recovery().await?;
+        // Record the former members, so that this node can tell them that the cluster went on without them.
         let former = member.others();
         member.roster.update(|roster| roster.superseded.extend(former.keys()));
         member.roster.save().await?;
 
+        // Hold back changes to the ledger (the registry's metadata) while the member restarts. Readers see its last
+        // state.
         let ledger = self.ledger();
         let switch = ledger.switch().await;
         switch.pause(member.replica.view());
@@ -51,8 +54,8 @@ impl Cluster {
             member.keyring.change(|identity| identity.renew_key(&self.runtime)).await?;
             let identity = member.keyring.identity();
             let only = Members::only(identity.id, self.node(&identity));
-            // Change the group of volumes first, because a crash in between must leave a cluster that can be recovered
-            // again.
+            // Change the raft group of volumes before that of the ledger, because a crash between the two steps must
+            // leave a cluster that can be recovered again.
             member.volume_raft.force_volume_members(only.clone()).await?;
             member.log.force_members(identity.id, only).await?;
             let recovered = self.resume(&identity).await?;

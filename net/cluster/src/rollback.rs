@@ -1,15 +1,16 @@
-//! Guards against a disk that was rolled back to a snapshot, or a binary to an earlier release. Raft assumes that a node
-//! never forgets what it acknowledged, and can apply every entry.
+//! Keeps raft elections safe after a rollback: a node's disk was restored from a snapshot, or its binary was
+//! downgraded. Raft assumes that a node never forgets what it acknowledged, and can apply every entry.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::entry::LogId;
 use crate::member_error::MemberError;
 
-/// The last entry that a running member has applied. This node supports no candidate with a shorter log, itself included.
+/// The highest log index that another running member has applied. This node does not vote for a candidate with a
+/// shorter log, and does not stand for election if its own log is shorter.
 ///
-/// In plain raft such a candidate cannot win. With the vote of a rolled-back node it could, and would drop acknowledged
-/// changes.
+/// In plain raft such a candidate cannot win. With the vote of a rolled-back node it could win, and would then drop
+/// acknowledged changes.
 pub(crate) struct ElectionFloor(AtomicU64);
 
 impl ElectionFloor {

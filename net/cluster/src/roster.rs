@@ -14,10 +14,10 @@ use crate::profile::Profile;
 
 const FILE: &str = "roster.json";
 
-/// Enough for dozens of members with thousands of rules each.
+/// The size limit of the file: enough for dozens of members with thousands of retention or tag rules each.
 const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// Why a node takes no part in its cluster.
+/// Why a node is excluded from its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Exclusion {
@@ -53,11 +53,13 @@ pub(crate) struct Roster {
     /// Whether this node has joined and not yet copied all files of the cluster.
     pub(crate) is_filling: bool,
     pub(crate) exclusion: Option<Exclusion>,
-    /// The last announcement of each other member. It stays in force while the member is away.
+    /// The release and settings that each other member last announced, by member id. A profile stays in force while its
+    /// member is unreachable.
     pub(crate) profiles: BTreeMap<u64, Profile>,
-    /// The newest record version that all members understood at some time, so that the log may contain it.
+    /// The newest version of the log's record format that all members have understood at some time. The log may contain
+    /// records of this version.
     pub(crate) records_in_use: u8,
-    /// The members that a recovery on this node left behind.
+    /// The ids of the members that were dropped when this node recovered the cluster from a lost quorum.
     pub(crate) superseded: BTreeSet<u64>,
 }
 
@@ -66,6 +68,7 @@ pub(crate) struct RosterFile {
     runtime: Runtime,
     path: PathBuf,
     pub(crate) current: watch::Sender<Roster>,
+    /// The roster as it is in the file.
     saved: Mutex<Roster>,
 }
 
@@ -73,8 +76,8 @@ impl RosterFile {
     pub(crate) async fn open(runtime: &Runtime, directory: &Path) -> io::Result<Self> {
         let path = directory.join(FILE);
         let disk = runtime.disk.clone();
-        let place = path.clone();
-        let read = runtime.blocking("read the roster", move || read_file(&*disk, &place, FILE_BYTES_MAX));
+        let file_path = path.clone();
+        let read = runtime.blocking("read the roster", move || read_file(&*disk, &file_path, FILE_BYTES_MAX));
         let roster = match read.await.map_err(io::Error::other)? {
             Err(error) if error.kind() == ErrorKind::NotFound => Roster::default(),
             read => from_json(&read?, FILE)?,

@@ -1,5 +1,6 @@
-//! Replaces the secret of a cluster in two phases: every member stages the new secret, then every member drops the old one.
-//! Wherever a rotation is interrupted, any two members have a secret in common.
+//! Replaces the secret of a cluster in two phases: first every member stages the new secret, which means that it
+//! accepts both secrets. Then every member drops the old secret. Wherever a rotation is interrupted, any two members
+//! have a secret in common.
 
 use std::time::Duration;
 
@@ -13,15 +14,16 @@ use crate::member_error::MemberError;
 use crate::membership::MemberChanges;
 use crate::message::{Answer, Phase, Request};
 
-/// The maximum number of secrets of interrupted rotations that a member keeps. Each costs a handshake when the member
-/// dials.
+/// The maximum number of staged secrets that a member keeps from interrupted rotations. Each secret can cost an extra
+/// handshake when the member dials.
 const STAGED_MAX: usize = 16;
 
 /// How long a member may take to store a secret.
 const STORE_MAX: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// Replaces the secret on all members, which must all answer, and returns the new token.
+    /// Replaces the secret on all members, and returns the new token, which contains that secret. All members must be
+    /// reachable.
     ///
     /// # Errors
     /// [`ClusterError::Alone`], [`ClusterError::NotRotated`].
@@ -39,9 +41,12 @@ impl Cluster {
         })
     }
 
-    /// Lets a member that has missed a rotation take the secret of `token`. A known member must be following the cluster
-    /// under that secret, so that an outdated token never brings an old secret back.
+    /// Lets a member that has missed a rotation adopt the secret of `token`.
+    ///
+    /// Another known member must answer with that secret and accept changes. This check keeps an outdated token from
+    /// bringing an old secret back.
     pub(crate) async fn adopt_secret(&self, member: &Member, token: &Token) -> Result<(), ClusterError> {
+        // A member that follows its cluster already has the right secret.
         if member.check().is_ok() {
             return Err(ClusterError::Member);
         }
@@ -62,7 +67,7 @@ impl Cluster {
 }
 
 impl MemberChanges {
-    /// Carries out one phase. Each may be repeated.
+    /// Carries out one phase. Each phase may be repeated.
     pub(crate) async fn rotate(&self, phase: Phase, secret: Secret) -> Result<(), MemberError> {
         match phase {
             Phase::Coordinate => self.coordinate_rotation(&secret).await,

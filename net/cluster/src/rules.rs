@@ -1,5 +1,5 @@
-//! Compares the registry's settings between the members: whether all apply the settings in the ledger, and whether
-//! their configuration files agree.
+//! Compares the registry's settings between the members: whether all members apply the settings that are stored in the
+//! ledger (the replicated metadata), and whether their configuration files agree.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use crate::profile::{Policy, Profile, Versions};
 use crate::raft_member::RaftMember;
 
 impl RaftMember {
-    /// What this node announces.
+    /// The release and the settings that this node announces to the other members.
     pub(crate) fn profile(&self) -> Arc<Profile> {
         self.profile.lock().clone()
     }
 }
 
 impl Cluster {
-    /// Announces the settings of this node's configuration from now on. `hash` is that of all its settings of the
-    /// registry.
+    /// Announces the settings of this node's configuration from now on. `hash` covers all registry settings in that
+    /// configuration.
     pub fn announce_rules(&self, mut policy: Policy, hash: u64) {
         policy.rules = Some(hash);
         *self.policy.write() = policy.clone();
@@ -25,7 +25,8 @@ impl Cluster {
         }
     }
 
-    /// The members that are not known to apply the settings that this release can store.
+    /// The members that may ignore settings that this release stores in the ledger, because their release is older or
+    /// unknown.
     #[must_use]
     pub fn members_without_settings(&self) -> Vec<String> {
         let Some(member) = self.member() else { return Vec::new() };
@@ -33,7 +34,7 @@ impl Cluster {
         member.others().iter().filter(|(id, _)| is_outdated(**id)).map(|(id, node)| node.label(*id)).collect()
     }
 
-    /// The members whose configuration has other settings of the registry than this node's.
+    /// The members whose configured registry settings differ from this node's.
     #[must_use]
     pub fn members_with_other_rules(&self) -> Vec<String> {
         let Some(member) = self.member() else { return Vec::new() };

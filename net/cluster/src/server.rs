@@ -1,4 +1,4 @@
-//! Answers the other nodes of the cluster.
+//! Answers the requests of the other nodes of the cluster.
 
 use std::io;
 use std::path::PathBuf;
@@ -40,10 +40,12 @@ pub(crate) struct Responder {
     pub(crate) changes: Arc<MemberChanges>,
     /// Held while a snapshot is received, so that only one arrives at a time.
     pub(crate) installing: tokio::sync::Mutex<()>,
+    /// The directory for received snapshots.
     pub(crate) snapshots: PathBuf,
 }
 
 impl Responder {
+    /// Answers one request of the node whose public key is `key`. `parts` are the binary attachments of the request.
     pub(crate) async fn answer(
         &self,
         key: &str,
@@ -51,6 +53,7 @@ impl Responder {
         request: Request,
         parts: Vec<Bytes>,
     ) -> Result<Answer, MemberError> {
+        // A node that is excluded from its cluster answers only status requests (`Look`).
         if let Some(exclusion) = self.member.exclusion()
             && !matches!(request, Request::Look { .. })
         {
@@ -142,6 +145,8 @@ impl Responder {
                 self.member.wait_applied(applied, APPLIED_WITHIN).await?;
                 Answer::Lacks(lacking(&self.member.content, digests).await)
             }
+            // A node that is founding a cluster asks this. It joins any node that says `joined`, and then ignores
+            // `has_images`.
             Request::Greet => Answer::Greeting(Greeting { joined: true, has_images: true }),
             Request::FindUpload { id } => Answer::Upload(self.copies.held_upload(&id).await),
             Request::Uses { repository } => Answer::Uses(self.protection.uses(&repository).await?),
@@ -160,7 +165,8 @@ impl Responder {
         })
     }
 
-    /// Sends a blob, verified as it is for clients. If the blob is damaged, the connection ends early.
+    /// Sends a blob, and verifies it in the same way as for a client. If the blob is damaged, the connection ends
+    /// early.
     pub(crate) async fn send_blob(
         &self,
         stream: &mut PeerStream,
@@ -195,6 +201,8 @@ impl Responder {
         entries: &[RaftEntry],
     ) -> Result<(), MemberError> {
         let applied = self.member.raft.metrics().borrow_watched().last_applied;
+        // If a later leader has a different entry at an index that this node has applied, the two histories have
+        // diverged.
         let replaces_applied = |id: LogId| {
             applied.is_some_and(|applied| id.index <= applied.index && id.leader_id > applied.leader_id)
         };

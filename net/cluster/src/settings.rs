@@ -1,4 +1,4 @@
-//! Settings of a node's part in a cluster.
+//! The cluster settings of a node.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ pub enum Acknowledge {
     /// When the blobs of a manifest are on a majority of the nodes.
     #[default]
     Majority,
-    /// When they are on the node that received them.
+    /// When the blobs are on the node that received them.
     Local,
 }
 
@@ -22,12 +22,13 @@ pub struct Settings {
     pub listen: Vec<SocketAddr>,
     /// How the other members reach this node: addresses or host names, with ports.
     pub advertise: Vec<String>,
-    /// The name of the node for people.
+    /// The human-readable name of the node.
     pub name: String,
     /// When a push is acknowledged.
     pub acknowledge: Acknowledge,
-    /// The token in the configuration. With a token, a removed node never continues as a single node.
+    /// The cluster token from the configuration. If it is set, a node that was removed from its cluster never continues
+    /// as a standalone node.
     pub token: Option<Token>,
-    /// What the node keeps and accepts.
+    /// The node's rules for garbage collection, immutable tags and quotas.
     pub policy: Policy,
 }

@@ -1,4 +1,8 @@
-//! Implements the traits by which the registry asks its cluster who runs jobs, and what the other members keep.
+//! Implements the traits through which the registry queries its cluster: which members can run jobs, and which content
+//! the other members keep.
+//!
+//! In a survey, a member asks all other members for their status. Each answer has the member's profile, which lists its
+//! settings and the jobs that it offers.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use super::Cluster;
 use crate::message::{Answer, Request};
 use crate::profile::Policy;
 
-/// The time limit of a query. Its sender may give up earlier.
+/// The time limit of a query to another member. The caller may give up earlier.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 #[async_trait]
@@ -55,7 +59,8 @@ impl JobPeers for Cluster {
         };
         let others: BTreeMap<u64, Worker> = member.others().keys().map(|id| (*id, worker(*id))).collect();
         let is_follower = leader.is_some_and(|leader| leader != member.id) && member.check().is_ok();
-        // The leader ranks first, but a follower must know which jobs the others offer.
+        // The leader ranks first, so it can assign jobs at once. A follower must first learn which jobs the other
+        // members offer.
         let knows_all_offers =
             others.iter().all(|(id, worker)| worker.offers.is_some() || failed.was_surveyed(*id));
         Some(Workers {
@@ -87,6 +92,8 @@ impl Membership for Cluster {
         let agrees = |policy: Policy| {
             policy.retention == own_policy.retention && policy.immutable == own_policy.immutable
         };
+        // The list has only the policies that differ from this node's. `None` is an unknown policy, which counts as a
+        // disagreement.
         member.protection.other_policies().into_iter().all(|policy| policy.is_some_and(agrees))
     }
 

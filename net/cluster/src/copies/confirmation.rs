@@ -1,7 +1,8 @@
-//! Asks members whether they have the blobs of a manifest, in one message for all pushes that wait.
+//! Asks members whether they have the blobs of a manifest. The queries of all waiting pushes go to a member in one
+//! message.
 //!
-//! Answers are not cached, because a file can be lost or collected at any time. The request copies no blob either, so
-//! that a large layer holds up no other push.
+//! Answers are not cached, because a file can be lost or garbage-collected at any time. A query never makes the member
+//! copy a blob, so that a large layer does not delay the other pushes in the batch.
 
 use std::collections::HashSet;
 use std::sync::OnceLock;
@@ -17,22 +18,22 @@ use crate::entry::Node;
 use crate::message::{APPLIED_WITHIN, Answer, Request};
 use crate::raft_member::Content;
 
-/// A manifest with more blobs is not batched, so that a batch fits into a message.
+/// A manifest with more blobs than this is not queried here, so that a batch fits into a message.
 const BLOBS_MAX: usize = 256;
 
-/// Files that are looked for at the same time.
+/// The number of files that are looked up at the same time.
 const AT_ONCE: usize = 16;
 
 /// How long a member may take to answer.
 const ANSWER_MAX: Duration = APPLIED_WITHIN.saturating_add(Duration::from_secs(1));
 
-/// How long a push waits for its answer. The batch before may hang on a connection that is lost.
+/// How long a push waits for its answer. The wait is short, because the previous batch may hang on a lost connection.
 const WAITED_MAX: Duration = Duration::from_secs(2);
 
 /// Asks whether a member has all of these blobs.
 pub(crate) struct BlobQuery {
     digests: Vec<Digest>,
-    /// The entry that the member must apply first.
+    /// The raft log entry that the member must apply first.
     applied: u64,
 }
 
@@ -40,8 +41,8 @@ pub(crate) struct BlobQuery {
 pub(crate) type Confirmations = Batches<u64, BlobQuery, bool>;
 
 impl BlobCopies {
-    /// Whether a member has these blobs on its disk after the entry `applied`. `false` also if the member does not
-    /// answer.
+    /// Whether a member has these blobs on its disk once it has applied the log entry `applied`. Also returns `false`
+    /// if the member cannot be asked or does not answer.
     pub(crate) async fn confirms(&self, id: u64, node: &Node, digests: &[Digest], applied: u64) -> bool {
         let is_own = id == self.member.id;
         let is_understood =
@@ -65,6 +66,7 @@ impl BlobCopies {
                 } else {
                     match peers.ask(&node, &Request::Has { digests, applied }, &[], ANSWER_MAX).await {
                         Ok(Answer::Lacks(lacking)) => lacking,
+                        // An empty result confirms none of the queries.
                         _ => return Vec::new(),
                     }
                 };

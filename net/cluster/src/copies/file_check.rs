@@ -1,9 +1,10 @@
-//! The check after a start or a snapshot: finds the blobs of the ledger whose files this node lacks, and copies them.
-//! It runs beside the copies of new pushes, which do not wait for it.
+//! Finds and copies the blobs that the ledger (the registry's metadata) lists, but whose files this node lacks. The
+//! check runs after the node has started or has installed a raft snapshot. The blobs of new pushes are copied
+//! concurrently, and do not wait for the check.
 //!
-//! The check begins where an interrupted check has ended, and wraps around. It cannot skip the blobs that the earlier
-//! check has seen, because files may have been lost while the node was stopped. So every cursor is safe, and restarts
-//! starve no blob.
+//! A cursor file records how far the check has come. After an interruption, the next check begins at the cursor and
+//! wraps around. It cannot skip the blobs that the earlier check has seen, because files may have been lost while the
+//! node was stopped. So any cursor value is safe, and every blob gets its turn even if the node restarts often.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,10 +20,11 @@ use super::BlobCopies;
 /// The number of blobs in a page, the batch that is read from the ledger and checked together.
 const PAGE: usize = 256;
 
-/// Files that are looked up at the same time. In a bucket, each takes a round trip.
+/// The number of files that are looked up at the same time. In object storage, each lookup takes a round trip.
 const AT_ONCE: usize = 32;
 
-/// The maximum number of blobs that are remembered because no member could give them. With more, the check is repeated.
+/// The maximum number of blobs that are remembered because no member could send them. If there are more, the check is
+/// repeated.
 const UNCOPIED_MAX: usize = 10_000;
 
 /// The pause before the check is repeated, and after a page has failed.
@@ -31,7 +33,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(5);
 /// How often the cursor is saved.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 
-/// A running check, whose result is the blobs that no member could give. Dropping it ends the check.
+/// A running check, whose result is the blobs that no member could send. Dropping the receiver ends the check.
 pub(crate) type FileCheck = oneshot::Receiver<BTreeSet<Digest>>;
 
 /// Begins to check all blobs that the ledger has now.
@@ -44,7 +46,7 @@ pub(crate) fn begin(copies: &Arc<BlobCopies>) -> FileCheck {
             () = done.closed() => return,
             uncopied = check_all(&task_copies).boxed() => uncopied,
         };
-        // A later check may have replaced this one.
+        // Ignore a failed send: a later check may have replaced this one.
         let _ = done.send(uncopied);
     });
     check
@@ -131,14 +133,15 @@ pub(crate) struct CheckedPage {
 }
 
 impl BlobCopies {
-    /// Looks for the files of the next blobs; `None` if the tables cannot be read, or the store is away.
+    /// Looks for the files of the page of blobs that follows `after`. Returns `None` if the ledger cannot be read, or
+    /// the blob store is unavailable.
     pub(crate) async fn check_page(&self, after: Option<&Digest>) -> Option<CheckedPage> {
         let blobs = &self.member.content.get()?.blobs;
-        // Take a new view for each page, because an old view keeps the tables from reusing their space.
+        // Take a new view for each page, because an old view keeps the ledger's database from reusing freed space.
         let page = self.member.replica.view().blobs(after, PAGE).ok()?;
         let checked = page.len();
         let last = page.last().map(|(digest, _)| digest.clone());
-        // Yield to other tasks: with a shared bucket, nothing below waits.
+        // Yield to other tasks: if the members share their object storage, the code below never waits.
         tokio::task::yield_now().await;
         let mut opening = Vec::new();
         for (digest, _) in page {
@@ -153,8 +156,9 @@ impl BlobCopies {
             opening.push(open.boxed());
         }
         let opened: Vec<_> = stream::iter(opening).buffer_unordered(AT_ONCE).collect().await;
-        let is_store_away = checked > 1 && opened.iter().all(|(_, is_here)| is_here.is_err());
-        if is_store_away {
+        // If all of several lookups fail, blame the store rather than the individual files.
+        let is_store_down = checked > 1 && opened.iter().all(|(_, is_here)| is_here.is_err());
+        if is_store_down {
             return None;
         }
         let missing = opened.into_iter().filter(|(_, is_here)| *is_here != Ok(true));

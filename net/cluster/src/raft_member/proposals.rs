@@ -1,4 +1,5 @@
-//! The leader appends each proposal once, however often it arrives.
+//! Makes the leader append each proposal (a command for the raft log) only once, however often it arrives. The leader
+//! recognizes a repeated proposal by its ticket, a random number that the proposing node has chosen.
 
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::batches::Batches;
 use crate::entry::{LeaderId, Proposal};
 use crate::message::Proposed;
 
-/// How long after a proposal the same one may come again, on another connection.
+/// How long a ticket is remembered. Within this time, the same proposal may arrive again on another connection.
 const REPEATED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The proposals on their way to and from this node.
@@ -24,8 +25,10 @@ pub(crate) struct Proposals {
     pub(crate) offers: Batches<(u64, u64), Proposal, Proposed>,
 }
 
-/// The tickets of the latest proposals that this node received as the leader of a term. A proposal that was lost with
-/// its term may come again in the next term.
+/// The tickets of the latest proposals that this node received as the leader of a term.
+///
+/// They are forgotten when the term changes, because a proposal that was lost in one term may be sent again in the
+/// next.
 #[derive(Default)]
 struct ProposedTickets {
     term: u64,
@@ -35,7 +38,7 @@ struct ProposedTickets {
 }
 
 impl ProposedTickets {
-    /// Returns whether the ticket is new in this term.
+    /// Records a ticket, and returns whether it is new in this term.
     fn note(&mut self, term: u64, ticket: u64, now: Duration) -> bool {
         if self.term != term {
             *self = Self { term, ..Self::default() };
@@ -55,8 +58,10 @@ impl ProposedTickets {
 }
 
 impl RaftMember {
-    /// Appends a proposal to the log if this node is still the leader of the term `leader`. Tickets in memory are
-    /// enough to detect repeats, because no node leads again in the same term after a restart.
+    /// Appends a proposal to the log if this node is still the leader, in the term that `leader` names.
+    ///
+    /// Keeping the tickets only in memory is enough to detect repeats, because no node leads again in the same term
+    /// after a restart.
     pub(crate) async fn propose(&self, leader: LeaderId, proposal: Proposal) -> Proposed {
         if !self.leads() || self.check_record(&proposal.record).is_err() {
             return Proposed::Refused;
@@ -72,6 +77,7 @@ impl RaftMember {
         match outcome.await {
             Ok(Ok(_)) => Proposed::Taken,
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => {
+                // The proposal was not appended, so forget its ticket: it may be sent again.
                 self.proposals.received.lock().known.remove(&ticket);
                 Proposed::Refused
             }

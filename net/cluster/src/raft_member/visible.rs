@@ -1,5 +1,6 @@
-//! A change is acknowledged once the other nodes have applied it too, so that a client may send its next request to any of
-//! them.
+//! Delays the acknowledgement of a change until the other nodes have applied it too, so that a client may send its next
+//! request to any of them. A node *shows* a change once it has applied it. A node that is too slow is skipped until it
+//! keeps up again.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,14 +17,15 @@ use crate::message::{Answer, Request};
 /// How long an acknowledgement waits for the other nodes.
 pub(crate) const SHOWN_WITHIN: Duration = Duration::from_millis(500);
 
-/// How often a skipped node is asked whether it keeps up again. A load balancer takes longer to notice that.
+/// How often a skipped node is asked whether it keeps up again. A load balancer takes longer than this to notice that
+/// the node has recovered.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// Which changes the other nodes have applied.
 pub(crate) struct Visible {
-    /// The number of the latest change whose acknowledgement waits.
+    /// The log index of the latest change that is waiting to be acknowledged.
     wanted: watch::Sender<u64>,
-    /// The number of the latest change that the other nodes have applied, or were too slow for.
+    /// The log index of the latest change that all other nodes have applied, not counting the skipped nodes.
     shown: watch::Sender<u64>,
     /// The nodes that did not answer in time. Acknowledgements do not wait for them.
     skipped: Mutex<HashSet<u64>>,
@@ -36,7 +38,7 @@ impl Default for Visible {
 }
 
 impl RaftMember {
-    /// Waits until the other nodes show a change that this one has applied.
+    /// Waits until the other nodes show a change that this node has applied.
     pub(crate) async fn until_shown(&self, index: u64) {
         let mut shown = self.visible.shown.subscribe();
         self.visible.wanted.send_if_modified(|wanted| {
