@@ -1,4 +1,8 @@
 //! Checks the volumes of a stopped node or of a backup.
+//!
+//! The *catalog* lists the volumes. The data of a volume is in *chunks* (files that are named by their hash), which
+//! *pages* list, and in a log of recent writes. Each log belongs to a *lease*, the right of one node to write the
+//! volume.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,9 +26,9 @@ use crate::store::{ReadError, Store};
 pub struct Checked {
     /// The number of files that were read.
     pub files: u64,
-    /// Their size in bytes.
+    /// The total size of those files in bytes.
     pub bytes: u64,
-    /// What is wrong.
+    /// The files that are missing or damaged.
     pub findings: Vec<Finding>,
 }
 
@@ -34,14 +38,15 @@ pub struct Finding {
     /// `missing` or `damaged`.
     pub state: &'static str,
     pub file: PathBuf,
-    /// The volumes that need it. Empty if that is not known.
+    /// The volumes that need the file. Empty if they are not known.
     pub volumes: Vec<VolumeName>,
 }
 
-/// Reads and verifies all chunks and logs in a directory of volumes, which need not exist. Blocks.
+/// Reads and verifies all chunks and logs in a directory of volumes, which need not exist. This function blocks.
 ///
 /// A member of a cluster passes its `saved` [state](crate::Engine::state). With `repair`, a member's damaged chunks are
-/// renamed, so that it copies them again. A node outside a cluster keeps its damaged chunks, for their intact blocks.
+/// renamed, so that the member copies them again from other members. A node outside a cluster keeps its damaged chunks,
+/// because they may still contain intact blocks.
 ///
 /// # Errors
 /// If the catalog is damaged, or the disk fails.
@@ -54,11 +59,13 @@ pub fn check(
     let store = Store::new(disk.clone(), directory);
     let mut checked = Checked::default();
     let catalog = read_catalog(&**disk, &directory.join(CATALOG_FILE))?;
+    // Only a node outside a cluster has a catalog file. On a member, verify every file that is present.
     let is_member = catalog.is_none();
     let present = if is_member { store.list()? } else { Vec::new() };
     let unreadable =
         || Error::Failed("the saved catalog of volumes is damaged, or of a later release".to_owned());
     let saved = saved.map(|state| Catalog::decode(state).ok_or_else(unreadable)).transpose()?;
+    // Use the saved catalog only if it has `keeps_files`, which promises that its files were not deleted.
     let catalog = catalog.or(saved.filter(|saved| saved.keeps_files));
 
     // Find the files to verify, each with the volumes that need it.

@@ -1,5 +1,7 @@
 //! The compacted form of a volume is a tree: a *root* lists *pages*, a page lists the *chunks* of one GiB, and a chunk
-//! has the blocks of one MiB. Blocks, chunks and pages that are all zeros are left out. Integers are little-endian.
+//! has the blocks of one MiB.
+//!
+//! Blocks, chunks and pages that are all zeros are left out. Integers are little-endian.
 //!
 //! ```text
 //! chunk: "DKC1" | bitmap of 256 blocks | CRC-32 u32 of each block in it | CRC-32 u32 of all before | the blocks
@@ -11,23 +13,23 @@ use std::fmt;
 use dockless_oci::{Algorithm, Digest, hex};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of a block.
+/// The size of a block in bytes.
 pub(crate) const BLOCK: usize = 4096;
 
-/// Blocks of a chunk. Smaller chunks mean more files; larger ones make each scattered write cost more.
+/// The number of blocks in a chunk. Smaller chunks mean more files; larger ones make each scattered write cost more.
 pub(crate) const CHUNK_BLOCKS: u32 = 256;
 
-/// Chunks of a page: one GiB.
+/// The number of chunks in a page, which covers one GiB.
 pub(crate) const PAGE_CHUNKS: u32 = 1024;
 
 const CHUNK_MAGIC: &[u8; 4] = b"DKC1";
 const BITMAP_BYTES: usize = CHUNK_BLOCKS as usize / 8;
 
-/// The longest header of a chunk.
+/// The maximum length of a chunk's header.
 pub(crate) const HEADER_BYTES_MAX: usize = 4 + BITMAP_BYTES + 4 * CHUNK_BLOCKS as usize + 4;
 
-/// The size limit for files of the chunk store. The largest is a sealed part of a replicated log that ends with the
-/// longest append.
+/// The size limit for files of the chunk store. The largest files are the parts of a replicated log of writes, when
+/// such a part ends with an append of the maximum size.
 pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
 
 /// The SHA-256 of a file in the chunk store: a chunk, a pack (scattered blocks), a page, or a part of a replicated log.
@@ -78,9 +80,9 @@ impl From<ChunkId> for String {
 /// All blocks of a volume at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Root {
-    /// Pairs instead of a map, because JSON has no numbers as keys. Sorted by the number of the page.
+    /// The number and the file of each page, sorted by number. This is not a map, because JSON has no numeric keys.
     pub(crate) pages: Vec<(u32, ChunkId)>,
-    /// The bytes of all chunks and packs.
+    /// The total size in bytes of all chunks and packs.
     pub(crate) used: u64,
 }
 

@@ -1,5 +1,10 @@
 //! Mark-and-sweep garbage collection of the chunk store and the logs. Marking also finds the files that this node
 //! *lacks*: files that are in use, but missing or damaged here.
+//!
+//! The *catalog* lists the volumes. Each volume has a *root*, which lists *pages*; each page lists the chunk files of
+//! one GiB. The *tail* of a volume has the replicated writes that are newer than its root. A *staged* root is about to
+//! become the root of a volume. A *pin* protects files that a running task uses. Each log belongs to a *lease*, the
+//! right of one node to write a volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,13 +23,14 @@ use crate::store::{Pin, Pinned, ReadError};
 /// The maximum number of lacking files that one collection returns.
 const LACKING_MAX: usize = 10_000;
 
-/// On a cluster member: a catalog that has, for each volume, the last root whose files were all on this member.
+/// The file in which a cluster member records the last *whole* root of each volume. A root is whole if all its files
+/// are on this member.
 const WHOLE_FILE: &str = "catalog.whole";
 
-/// With less free space, a member may be unable to save its catalog.
+/// With fewer free bytes than this, a member may be unable to save its catalog.
 const SAVE_BYTES: u64 = 4 * FILE_BYTES_MAX as u64;
 
-/// A running collection. Files that are used meanwhile stay.
+/// A running collection. Files that are used while it runs are not deleted.
 struct Collection {
     storage: Arc<Storage>,
     _collecting: OwnedMutexGuard<()>,
@@ -40,6 +46,7 @@ impl Drop for Collection {
 struct Marks<'a> {
     storage: &'a Storage,
     files: Vec<ChunkId>,
+    /// For each entry of `files`, whether the file is in use.
     is_used: Vec<bool>,
     damaged: BTreeSet<ChunkId>,
     /// The pages that were read, each with the number of its files that are lacking.
@@ -113,8 +120,8 @@ impl Storage {
         };
         let sweep = move || {
             let storage = collection.storage.clone();
-            // If saving failed, delete only on a full disk, where nothing else lets the member continue. A quorum has
-            // the files that replace the deleted files.
+            // If saving failed, delete files only if the disk is full, because the member cannot continue otherwise.
+            // That is safe, because a quorum has the newer files that replace the deleted ones.
             if let Err(error) = saved
                 && storage.runtime.budget.available(Priority::Compaction) >= SAVE_BYTES
             {
@@ -184,7 +191,7 @@ impl Storage {
         Ok((unused.map(|(file, _)| *file).collect(), lacking.into_iter().collect()))
     }
 
-    /// Records the current roots whose files are all here. For each other volume, keeps the files of its last complete
+    /// Records the current roots whose files are all here. For each other volume, keeps the files of its last whole
     /// root, unless the disk needs their space. Blocks.
     fn keep_whole_roots(&self, roots: Vec<(CatalogEntry, bool)>, marks: &mut Marks<'_>) -> Result<(), Error> {
         let before = self.whole_roots();
@@ -199,7 +206,7 @@ impl Storage {
             if !has_room || earlier.volume.id != current.volume.id {
                 continue;
             }
-            // A lost page of an earlier root must not stop the collection.
+            // Restore `is_complete` afterwards, because a lost page of an earlier root must not stop the collection.
             let is_complete = marks.is_complete;
             let lacking = marks.mark_root(&earlier.base.root)?;
             marks.is_complete = is_complete;
@@ -215,7 +222,7 @@ impl Storage {
             create_dir_durable(&*self.runtime.disk, &self.settings.directory)?;
             write_file_durable(&*self.runtime.disk, &path, &whole.encode(), true)
         });
-        // On a full disk the write may fail, and the collection must go on.
+        // Ignore a failed write on a full disk, because the collection must go on.
         if has_room {
             written?;
         }
@@ -229,8 +236,8 @@ impl Storage {
         read.ok().flatten().unwrap_or_default()
     }
 
-    /// The last root of a volume whose files were all on this member, with a pin. `None` unless it is earlier than the
-    /// root of `current`.
+    /// Returns the last whole root of a volume, and a pin for its files. Returns `None` unless that root is earlier
+    /// than the root of `current`.
     pub(crate) async fn earlier_whole_root(self: &Arc<Self>, current: &CatalogEntry) -> Option<(Root, Pin)> {
         self.replicas()?;
         let this = self.clone();

@@ -4,6 +4,9 @@
 //! One step writes the blocks of the log, and copies a bounded number of older blocks. It stores sparse changes as
 //! *patches* over their chunks, with the blocks in *pack* files (see `page`). Later steps, which need no log, merge the
 //! patches into the chunks.
+//!
+//! A root lists *pages*, and each page lists the files of one GiB. A *pin* protects files from garbage collection. The
+//! *lease holder* is the one node that may write a volume.
 
 mod draft;
 
@@ -30,8 +33,8 @@ use crate::record;
 use crate::storage::{CHUNKS_AT_ONCE, Storage};
 use crate::store::Pin;
 
-/// A step may write the volume's used bytes divided by this number, if that is more than usual. Large volumes need
-/// large steps, because a garbage collection follows each step.
+/// A step may copy the volume's used bytes divided by this number, or half of `compact_bytes` if that is more. Large
+/// volumes need large steps, because a garbage collection follows each step.
 const STEPS_PER_VOLUME: u64 = 1024;
 
 /// A step copies at most the free space divided by this number.
@@ -53,7 +56,7 @@ pub(crate) struct Compacted {
     pub(crate) new: Vec<ChunkId>,
     /// Pins the new files. All other files of the root belong to the old root.
     pub(crate) pin: Pin,
-    /// The pages for which the allowance was not enough.
+    /// The pages that need another step, because the allowance of this step ran out.
     pub(crate) unmerged: BTreeSet<u32>,
 }
 
@@ -61,6 +64,7 @@ pub(crate) struct Compacted {
 struct Writer<'a> {
     storage: &'a Arc<Storage>,
     old: Arc<Root>,
+    /// The blocks of the log, which override those of `old`.
     newer: &'a Extents,
     pin: Pin,
 }
@@ -145,6 +149,7 @@ impl Storage {
         let (for_growth, for_compaction) = self.runtime.blocking("volumes-space", measure).await?;
         let usual = self.settings.compact_bytes / 2;
         let mut policy = self.common_policy();
+        // The disk is nearly full, so merge the patches of all pages to free space.
         if policy == Policy::Patch && for_growth < usual {
             policy = Policy::SaveSpace;
             unmerged.extend(old.pages.iter().map(|(number, _)| *number));
@@ -191,7 +196,7 @@ impl Storage {
             new.extend(writer.rewrite(&mut draft, chunks, policy).await?);
             let mut emptied = Vec::new();
             for (pack, (id, _)) in draft.packs_to_empty(&mut allowance) {
-                // A pack that is lost must not stop the compaction of other blocks.
+                // Skip a pack that cannot be read, because a lost pack must not stop the compaction of other blocks.
                 if self.with_files(move |store| store.get(id)).await.is_ok() {
                     emptied.push(pack);
                 }
@@ -221,7 +226,8 @@ impl Storage {
         Ok(Compacted { root: Root { pages: pages.into_iter().collect(), used }, new, pin, unmerged })
     }
 
-    /// Appends to `log` the records of `tail` (the replicated writes) that it lacks. The caller has pinned the tail.
+    /// Appends to `log` those records of `tail` (the replicated writes) that the log lacks. The caller has pinned the
+    /// tail.
     pub(crate) async fn replay(self: &Arc<Self>, tail: &Tail, log: &Arc<Log>) -> Result<(), Error> {
         let append = |log: &Log, records| {
             let damaged =
@@ -252,14 +258,16 @@ impl Storage {
         Ok(())
     }
 
-    /// The root of a volume with its tail, for a node that does not hold its lease. The caller has pinned both.
+    /// Compacts the tail of a volume into a new root. This works on a node that does not hold the lease. The caller has
+    /// pinned the old root and the tail.
     pub(crate) async fn compact_tail(self: &Arc<Self>, entry: &CatalogEntry) -> Result<Compacted, Error> {
         let base = entry.base.sequence;
         let step = Step { policy: self.common_policy(), allowance: 0, unmerged: BTreeSet::new() };
         if entry.tail.end == base {
             return self.compact(&entry.base.root, &Extents::default(), step).await;
         }
-        // No lease refers to this directory, so garbage collection removes it if this call is cancelled.
+        // Replay the tail into a temporary log. No lease refers to its directory, so garbage collection removes the
+        // directory if this call is cancelled.
         let directory = self.logs().join(hex_id(&*self.runtime.entropy, 16));
         let runtime = self.runtime.clone();
         let job_directory = directory.clone();

@@ -1,5 +1,9 @@
 //! A volume on the node that holds its lease: reads, writes and syncs. Writes are appended to a log, which overlays the
 //! compacted *base*. The background work is in `device/keeper.rs`.
+//!
+//! A *lease* is the right of one node to write a volume; a `Fence` identifies the lease. The *catalog* lists all
+//! volumes with their leases and bases. In a cluster it also has the *tail* of each volume: the records of the log that
+//! are replicated. An open volume is also called a *device*.
 
 mod keeper;
 mod space;
@@ -26,8 +30,10 @@ use crate::name::VolumeName;
 use crate::storage::Storage;
 use crate::store::Pin;
 
-/// How long a call waits for a quorum or for a chunk. One error makes ext4 read-only, so the wait outlasts the restart
-/// of a machine. It is limited because processes that wait for a disk cannot be killed.
+/// How long a call waits for a quorum or for a chunk. The wait is longer than the restart of a machine, because one
+/// error makes ext4 read-only.
+///
+/// The wait is limited because processes that wait for a disk cannot be killed.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(120);
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -35,14 +41,14 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The approximate limit for the bytes of records in one `Append` command.
 const APPEND_BYTES: u64 = 1 << 20;
 
-/// From this size on, a sync compacts dense writes and replicates their chunks instead of their records, so that the
-/// data is sent only once.
+/// If a sync has at least this many bytes of dense writes, it compacts them and replicates the resulting chunks instead
+/// of the records. That way the data is sent only once.
 const BULK_BYTES: u64 = 16 << 20;
 
-/// How long a release waits for the last compaction, which goes on afterwards.
+/// How long a release waits for the last compaction, which continues in the background after that time.
 const RELEASE_WAIT: Duration = Duration::from_millis(400);
 
-/// How often the lock of a log is tried while its previous device ends.
+/// The pause between attempts to lock a log that the previous device still has open.
 const LOCK_RETRY: Duration = Duration::from_millis(5);
 
 /// The progress of compaction.
@@ -50,6 +56,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(5);
 struct CompactionProgress {
     /// The last record whose compaction was requested.
     wanted: u64,
+    /// The last record that is compacted.
     compacted: u64,
     failures: u64,
     /// Why the last attempt failed, unless one has succeeded since.
@@ -59,6 +66,7 @@ struct CompactionProgress {
 #[derive(Clone, Default)]
 struct Lifecycle {
     is_released: bool,
+    /// Why the device has ended; `None` while it is open.
     ended: Option<Error>,
 }
 
@@ -90,7 +98,8 @@ pub(crate) struct OpenVolume {
     parts: Mutex<Option<Parts>>,
     lifecycle: watch::Sender<Lifecycle>,
     progress: watch::Sender<CompactionProgress>,
-    /// The last record that a quorum has. Held while more are sent, so that waiting syncs share the next command.
+    /// The last record that a quorum has. The mutex is held while more records are sent, so that waiting syncs share
+    /// the next command.
     replicated: tokio::sync::Mutex<u64>,
     space: LogSpace,
 }
@@ -114,10 +123,10 @@ impl OpenVolumes {
 
 /// How a log is opened.
 pub(crate) enum Opening {
-    /// The kernel relies on every answered write, so the log must be complete.
+    /// The kernel relies on every acknowledged write, so the log must be complete.
     Resume,
-    /// The log is rebuilt from the replicated tail if the tail has more records, or if the log is damaged and the lease
-    /// is not `is_local`.
+    /// The log is rebuilt from the replicated tail if the tail has more records, or if the log is damaged. With
+    /// `is_local`, synced writes may be only in this log, so damage is an error instead.
     Acquire { is_local: bool },
 }
 
@@ -148,6 +157,7 @@ impl OpenVolume {
                 create_dir_durable(disk, &directory)?;
                 let Some(lock) = lock_directory(disk, &directory)? else { return Ok(None) };
                 lease.write(disk, &directory)?;
+                // Use the log if it has all records up to `end`. Otherwise fail, or clear it so that it is rebuilt.
                 match Log::open(&runtime, &directory, lock.clone(), base) {
                     Ok(log) if log.last() >= end => return Ok(Some(log)),
                     Ok(_) if !may_rebuild => return Err(Error::LeaseLost(lease.fence.name)),
@@ -233,7 +243,7 @@ impl OpenVolume {
         LogStatus { bytes, problem }
     }
 
-    /// Runs work until the device ends.
+    /// Runs `work`, but cancels it with an error if the device ends first.
     async fn while_open<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let mut lifecycle = self.lifecycle.subscribe();
         let ended =
@@ -245,7 +255,7 @@ impl OpenVolume {
         }
     }
 
-    /// Repeats work while the cluster is unavailable, for [`UNAVAILABLE_MAX`].
+    /// Repeats `work` while the cluster is unavailable, for at most [`UNAVAILABLE_MAX`].
     async fn retry_while_unavailable<T, F: Future<Output = Result<T, Error>>>(
         &self,
         work: impl Fn() -> F,
@@ -271,7 +281,7 @@ impl OpenVolume {
         .await
     }
 
-    /// Submits a command that needs the lease, and ends the device if it is refused.
+    /// Submits a command that needs the lease, and ends the device if the command is refused.
     async fn submit(&self, command: Command, raw: Bytes) -> Result<(), Error> {
         self.storage.submit_with(command, raw).await?.map_err(|_| self.end(self.lease_lost()))
     }
@@ -302,6 +312,7 @@ impl OpenVolume {
         Ok(Bytes::from(read.await?).slice(skipped..skipped + (end - offset) as usize))
     }
 
+    /// Converts a range of bytes to a range of blocks. Fails unless it has whole blocks within the volume.
     fn blocks(&self, offset: u64, length: u64) -> Result<Range<u32>, Error> {
         let size = self.size();
         self.check()?;
@@ -323,6 +334,7 @@ impl OpenVolume {
         let log = self.parts()?.log;
         let bytes = data.len() as u64;
         let backlog = log.backlog().bytes;
+        // The oldest record that is not compacted yet.
         let oldest = log.last().min(self.progress.borrow().compacted + 1);
         if backlog >= storage.settings.compact_bytes {
             self.request_compaction(oldest);
@@ -355,7 +367,7 @@ impl OpenVolume {
         Ok(())
     }
 
-    /// Appends one record to the log. Without an `allocation`, it takes space that is free now. Zeros need no
+    /// Appends one record to the log. Without an `allocation`, it allocates disk space without waiting. Zeros need no
     /// allocation, since they free space.
     async fn write_record(
         self: &Arc<Self>,
@@ -405,7 +417,7 @@ impl OpenVolume {
         }
     }
 
-    /// Compacts all answered writes into the base in the catalog.
+    /// Compacts all acknowledged writes into the base in the catalog.
     pub(crate) async fn compact_all(&self) -> Result<(), Error> {
         self.wait_until_compacted(self.parts()?.log.last()).await
     }
@@ -413,8 +425,8 @@ impl OpenVolume {
     async fn sync(&self) -> Result<(), Error> {
         let log = self.parts()?.log;
         let began = self.storage.runtime.clock.monotonic();
-        // Read `last` before checking for a cluster: a node that founds a cluster sends it all records that exist by
-        // then.
+        // Read `last` before checking for a cluster: if this node has just founded a cluster, it sends that cluster all
+        // records that exist at that moment.
         let last = log.last();
         let synced = match self.storage.replicas() {
             Some(_) => self.retry_while_unavailable(|| self.replicate(&log, last)).await,
@@ -430,7 +442,7 @@ impl OpenVolume {
         synced.map_err(|why| self.end(why))
     }
 
-    /// Gets the records up to `last` onto a quorum.
+    /// Replicates the records up to `last` to a quorum.
     async fn replicate(&self, log: &Arc<Log>, last: u64) -> Result<(), Error> {
         let mut replicated = self.replicated.lock().await;
         let mut is_first_round = true;

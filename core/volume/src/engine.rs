@@ -1,5 +1,9 @@
 //! The `Engine`, which implements [`Volumes`]: it checks each request, submits it as a command to the catalog (the list
 //! of volumes and their leases), and opens devices.
+//!
+//! A *lease* is the right of one node, its *holder*, to write a volume. Each lease has a higher fencing token than the
+//! lease before it. A *claim* is a node's request to end the current lease. A *root* describes the compacted content of
+//! a volume; a *staged* root is protected from garbage collection until a command makes it current.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -30,10 +34,12 @@ use crate::volume::{
 };
 
 /// How long a lease holder has to answer a challenge, which is another node's request for the lease. This is longer
-/// than a restart of the process or an election. Safety does not depend on it, because the fencing token decides.
+/// than a restart of the process or an election.
+///
+/// Safety does not depend on it, because the fencing token decides.
 const LEASE_EXPIRY: Duration = Duration::from_secs(10);
 
-/// The volumes of a node: alone, or as a member of a cluster after [`Engine::join`].
+/// The volumes of a node. The node works alone until [`Engine::join`] makes it a member of a cluster.
 pub struct Engine {
     pub(crate) storage: Arc<Storage>,
     pub(crate) devices: Arc<OpenVolumes>,
@@ -43,9 +49,10 @@ pub struct Engine {
     pub(crate) swarm: OnceLock<Arc<dyn SwarmKeys>>,
     /// Serialises what this node does to the lease of each volume.
     volume_locks: Mutex<BTreeMap<VolumeName, Weak<tokio::sync::Mutex<()>>>>,
-    /// The snapshots that are being made. Their roots may be larger than those in the catalog.
+    /// The snapshots that are being made. Their roots include the latest writes, and so may be larger than the roots in
+    /// the catalog.
     pub(crate) exports: Mutex<Vec<Weak<Export>>>,
-    /// Held from the check of a quota until the change.
+    /// Held from the check of a quota until the volume is created or resized.
     growing: tokio::sync::Mutex<()>,
     /// The number of the last challenge of each volume, and when this node first saw it.
     challenges: Mutex<BTreeMap<VolumeName, (u64, Duration)>>,
@@ -68,7 +75,8 @@ fn checked_size(size: u64) -> Result<u64, Error> {
 }
 
 impl Engine {
-    /// Opens the volumes of a node. If it `is_member` of a cluster, [`Engine::join`] must follow.
+    /// Opens the volumes of a node. If `is_member` is set, the node is in a cluster, and the caller must call
+    /// [`Engine::join`] next.
     ///
     /// # Errors
     /// If the files are damaged, or the disk fails.
@@ -101,13 +109,15 @@ impl Engine {
         let _ = self.swarm.set(swarm);
     }
 
-    /// Stores the id of this node, which otherwise happens with its first volume.
+    /// Stores the id of this node, which is otherwise stored when the node creates its first volume.
     pub async fn keep_identity(&self) -> Result<(), Error> {
         self.storage.keep_key().await
     }
 
-    /// Gives a node without volumes another id before it joins a cluster, whose members may be clones of the same
-    /// machine. Two nodes with one id would take each other's leases for their own.
+    /// Gives a new id to a node that has no volumes and is about to join a cluster.
+    ///
+    /// The members may be clones of the same machine, and two nodes with one id would mistake each other's leases for
+    /// their own.
     pub async fn renew_identity(&self) -> Result<(), Error> {
         let storage = self.storage.clone();
         self.storage.runtime.blocking("volumes-key", move || storage.replace_key()).await?
@@ -138,8 +148,8 @@ impl Engine {
         self.storage.catch_up().await
     }
 
-    /// Fails if the quota does not let a volume grow by `bytes`. The whole size of a volume counts, so that a quota
-    /// never fails a write.
+    /// Fails if the quota does not let a volume grow by `bytes`. The whole size of a volume counts against the quota,
+    /// so that no write ever fails because of a quota.
     async fn check_quota(&self, name: &VolumeName, bytes: u64) -> Result<(), Error> {
         let Some(registry) = self.registry.get() else { return Ok(()) };
         if bytes == 0 {
@@ -183,6 +193,7 @@ impl Engine {
             let is_in_use = self.devices.get(name).is_some_and(|device| device.is_in_use());
             return if is_in_use { Err(held()) } else { Ok(self.claim_of(&entry, None)) };
         }
+        // A local lease cannot be taken over, because the last synced writes may be only on its holder.
         if lease.is_local {
             return Err(held());
         }
@@ -216,7 +227,7 @@ impl Engine {
     /// When this node first saw the challenge `number` of a volume; `now` if it is new.
     fn challenge_first_seen(&self, name: &VolumeName, number: u64, now: Duration) -> Duration {
         let mut challenges = self.challenges.lock();
-        // Forget an earlier challenge of this volume, and the old challenges of other volumes.
+        // Forget an earlier challenge of this volume, and the challenges of other volumes that expired long ago.
         challenges.retain(|volume, (known_number, seen_at)| {
             if volume == name { *known_number == number } else { now < *seen_at + 60 * LEASE_EXPIRY }
         });
@@ -224,7 +235,7 @@ impl Engine {
         seen_at
     }
 
-    /// Opens the current lease of a volume, which is this node's. The caller has locked the volume.
+    /// Opens the device of a volume whose current lease belongs to this node. The caller has locked the volume.
     pub(crate) async fn open_own(&self, name: &VolumeName) -> Result<Arc<OpenVolume>, Error> {
         let (entry, pin) = self.storage.pinned_entry(name)?;
         let own_lease = entry.lease.as_ref().filter(|lease| self.is_own(lease));
@@ -239,6 +250,8 @@ impl Engine {
     pub(crate) async fn freeze(&self, name: &VolumeName) -> Result<(CatalogEntry, Root, [Pin; 2]), Error> {
         let storage = &self.storage;
         let locked = self.lock_volume(name).await;
+        // Under a local lease, synced writes may be only in the holder's log, so the holder must compact that log
+        // first. Otherwise the catalog has all synced writes.
         match storage.entry(name)?.lease {
             Some(lease) if lease.is_local && self.is_own(&lease) => match self.devices.get(name) {
                 Some(device) => {
@@ -294,6 +307,7 @@ impl Volumes for Engine {
 
     async fn create(&self, new: NewVolume) -> Result<Volume, Error> {
         let NewVolume { name, size, access, options, labels, from } = new;
+        // With a snapshot, size 0 means the size of that snapshot.
         let size = if size == 0 && from.is_some() { 0 } else { checked_size(size)? };
         if access == AccessClass::Shared && self.swarm.get().is_some_and(|swarm| swarm.is_joined()) {
             return Err(Error::Unsupported(
@@ -312,6 +326,7 @@ impl Volumes for Engine {
         };
         let size = size.max(source.as_ref().map_or(0, |source| source.size));
         self.check_quota(&name, size).await?;
+        // The import may take long, so the quota is checked again afterwards.
         let (root, _pin) = match &source {
             Some(source) => (source.root.clone(), Some(self.import_snapshot(source, &name).await?)),
             None => (Root::default(), None),
@@ -338,7 +353,7 @@ impl Volumes for Engine {
 
     async fn list(&self) -> Result<Vec<Volume>, Error> {
         if !self.storage.is_current() {
-            // Without a quorum, what is known here is the best answer.
+            // Ignore a failure: without a quorum, this node's copy of the catalog is the best answer.
             let _ = self.storage.catch_up().await;
         }
         Ok(self.storage.state.borrow().catalog().volumes.values().map(CatalogEntry::describe).collect())
@@ -346,7 +361,7 @@ impl Volumes for Engine {
 
     async fn inspect(&self, name: &VolumeName) -> Result<Volume, Error> {
         if self.describe(name).is_err() {
-            // Another member may have created it a moment ago.
+            // Catch up, because another member may have created the volume a moment ago.
             let caught_up = self.storage.catch_up().await;
             if !self.storage.is_current() {
                 caught_up?;
@@ -469,7 +484,7 @@ impl Volumes for Engine {
                 request.len()
             )));
         }
-        // The device may be resumed before the catalog has its lease.
+        // Look at the open devices first, because a device may be resumed before the catalog has its lease.
         if self.devices.get(name).is_none_or(|device| device.fence.token != token) {
             let lease = self.holder_of(name, token).await?;
             if let Some((replicas, member)) = self.storage.replicas().zip(lease.member)

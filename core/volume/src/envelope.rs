@@ -1,4 +1,5 @@
-//! The encoding of catalog commands and of small files: JSON, then raw bytes, with a version and a checksum.
+//! Encodes small files, and the commands that change the catalog (the list of volumes). The encoding has a version,
+//! JSON, raw bytes and a checksum.
 //!
 //! ```text
 //! version u8 | bytes of the JSON u32 | JSON | raw bytes | CRC-32 u32 of all before

@@ -24,7 +24,7 @@ pub enum Error {
     /// A snapshot of this name exists.
     #[error("the snapshot {0} exists already: choose another tag, or remove it first")]
     SnapshotExists(String),
-    /// A node holds the lease.
+    /// A node holds the lease, which is the exclusive right to write the volume.
     #[error("the volume {name} is in use on {node}: stop its containers or unmount it there first")]
     Held {
         name: VolumeName,
@@ -40,10 +40,12 @@ pub enum Error {
     /// The disk is full or a quota is used up. Nothing was written.
     #[error("{0}")]
     Full(String),
-    /// Not possible on this node as it is set up: it is read-only, in a swarm, or in a cluster with older members.
+    /// The operation is not possible with this node's setup: the node is read-only, in a swarm, or in a cluster with
+    /// older members.
     #[error("{0}")]
     Unsupported(String),
-    /// It may work later: there is no quorum, or the node is stopping. A change may still take effect.
+    /// The operation may work later: there is no quorum, or the node is stopping. The requested change may still take
+    /// effect despite this error.
     #[error("{0}")]
     Unavailable(String),
     /// The disk failed, or stored data is damaged.

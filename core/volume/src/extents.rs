@@ -1,4 +1,4 @@
-//! The index of a log: where the newest version of each block is.
+//! The index of a volume's log of writes. It tells where in the log the newest version of each block is.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,17 +10,18 @@ use dockless_runtime::disk::read_exact_at;
 
 use crate::chunk::BLOCK;
 
-/// Consecutive blocks of one record.
+/// Consecutive blocks that come from one record of the log.
 #[derive(Clone)]
 pub(crate) struct Extent {
     pub(crate) blocks: Range<u32>,
+    /// The sequence number of the record.
     pub(crate) sequence: u64,
     /// The file and offset of the first block; `None` for zeros.
     pub(crate) data: Option<(Arc<dyn DiskFile>, u64)>,
 }
 
 impl Extent {
-    /// The part that is within `range`, which must overlap it.
+    /// The part of this extent that lies within `range`. The two must overlap.
     fn within(&self, range: &Range<u32>) -> Self {
         let blocks = self.blocks.start.max(range.start)..self.blocks.end.min(range.end);
         let skipped = u64::from(blocks.start - self.blocks.start) * BLOCK as u64;
@@ -28,7 +29,7 @@ impl Extent {
         Self { blocks, sequence: self.sequence, data }
     }
 
-    /// Puts the blocks into a buffer that begins with block `first`. Blocks.
+    /// Reads the extent into a buffer that begins with block `first`. Does blocking I/O.
     pub(crate) fn read(&self, first: u32, buffer: &mut [u8]) -> io::Result<()> {
         let part = &mut buffer[byte_range(first, &self.blocks)];
         match &self.data {
@@ -41,7 +42,7 @@ impl Extent {
     }
 }
 
-/// Where some blocks are in a buffer that begins with block `first`.
+/// The byte range of `blocks` in a buffer that begins with block `first`.
 pub(crate) const fn byte_range(first: u32, blocks: &Range<u32>) -> Range<usize> {
     (blocks.start - first) as usize * BLOCK..(blocks.end - first) as usize * BLOCK
 }
@@ -51,7 +52,7 @@ pub(crate) const fn byte_range(first: u32, blocks: &Range<u32>) -> Range<usize> 
 pub(crate) struct Extents(BTreeMap<u32, Extent>);
 
 impl Extents {
-    /// Adds an extent, which hides what was there.
+    /// Adds an extent, which replaces the overlapping parts of older extents.
     pub(crate) fn insert(&mut self, extent: Extent) {
         let Range { start, end } = extent.blocks;
         let hidden: Vec<Extent> = self.overlapping(&extent.blocks).cloned().collect();

@@ -1,5 +1,7 @@
-//! The file beside a log of writes that records its lease and the compacted state (base) that the log continues. With
-//! this file, a node resumes a lease before it has caught up with its cluster.
+//! The lease file, which lies beside a volume's log of writes. A *lease* is the right of one node to write a volume.
+//!
+//! The file records the lease and the *base*, the compacted state on top of which the log applies. With this file, a
+//! node can resume a lease before it has caught up with its cluster.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -15,14 +17,16 @@ use crate::envelope;
 const FILE: &str = "lease";
 const LOCK_FILE: &str = "lock";
 
-/// The root of the largest volume takes some 80 KiB.
+/// The size limit of a lease file. The base of the largest volume takes about 80 KiB.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LeaseFile {
+    /// Identifies the volume, and has the fencing token of the lease.
     pub(crate) fence: Fence,
-    /// The first token of the leases that share the log.
+    /// Consecutive leases of one node share a log. This is the fencing token of the first of them.
     pub(crate) since: u64,
+    /// The size of the volume in bytes.
     pub(crate) size: u64,
     pub(crate) base: Base,
 }
@@ -38,7 +42,7 @@ impl LeaseFile {
         format!("{}-{}", self.fence.id, self.since)
     }
 
-    /// Adopts the size and the base of the catalog entry where they are newer.
+    /// Adopts the size and the base of the volume's entry in the catalog (the list of volumes) where they are newer.
     pub(crate) fn update(&mut self, entry: &CatalogEntry) {
         self.size = self.size.max(entry.volume.size);
         if entry.base.version() > self.base.version() {
@@ -51,8 +55,8 @@ impl LeaseFile {
         write_file_durable(disk, &directory.join(FILE), &envelope::encode(self, []), true)
     }
 
-    /// Reads the lease files of all logs. A damaged file yields its path as the error. A new log has no file yet.
-    /// Blocks.
+    /// Reads the lease files of all logs. A damaged file yields its path as the error. A new log that has no file yet
+    /// is skipped. Blocks.
     pub(crate) fn read_all(disk: &dyn Disk, logs: &Path) -> io::Result<Vec<Result<Self, PathBuf>>> {
         let mut leases = Vec::new();
         for name in directories_in(disk, logs)? {

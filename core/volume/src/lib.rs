@@ -1,10 +1,12 @@
 //! Volumes as named block devices. This crate knows nothing about the file system on them.
 //!
-//! [`Volumes`] manages them. The node that holds the lease of a volume reads and writes it through a [`Device`].
+//! [`Volumes`] manages the volumes. A *lease* is the exclusive right to write a volume. The node that holds the lease
+//! reads and writes the volume through a [`Device`].
 //!
 //! The [`Engine`] appends each write to a local log, and compacts the log into content-addressed chunks. A catalog has
 //! the lease and the compacted state of each volume. On a single node, the catalog is a file, and a sync makes the log
-//! durable. In a cluster, the [`Replicas`] agree on the catalog, and a sync appends the new records to the catalog.
+//! durable. In a cluster, the [`Replicas`] agree on the catalog, and a sync appends the new records of the log to the
+//! catalog.
 
 mod api;
 pub mod backup;

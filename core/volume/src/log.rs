@@ -1,11 +1,13 @@
-//! The log of a lease: the writes that are not compacted yet, in segment files that are named by their first record.
+//! The log of an open volume: the writes that are not compacted yet. Each write is a *record* with a sequence number.
+//! The records are in *segment* files, each named by the number of its first record.
 //!
 //! ```text
 //! segment: synced bytes u64 | CRC-32 u32 of that | zeros up to byte 4096 | records
 //! ```
-//! A record is written before its write is answered, and synced only on request. After a power cut, the log ends at the
-//! first record that is not intact. If that record lies before "synced bytes", which is updated periodically, the log
-//! is damaged. Zeros may follow the records.
+//! A record is written before its write is acknowledged, and synced only on request. After a power cut, the log ends at
+//! the first record that is not intact. The header field "synced bytes" says how much of the segment is known to be
+//! durable, and is updated periodically. If the first bad record lies within that part, the log is damaged. Zeros may
+//! follow the records.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -26,17 +28,20 @@ use crate::record::{self, RecordHeader};
 /// The header has a 4 KiB disk page of its own, so that updating it cannot tear a record.
 const RECORDS_OFFSET: u64 = 4096;
 
-/// How often "synced bytes" is updated. Each update adds a page to the next sync.
+/// How often "synced bytes" is updated. Each update adds a disk page to the next sync.
 const MARK_EVERY: Duration = Duration::from_secs(1);
 
-/// While syncs have fewer bytes than this, zeros are written ahead of the records. A sync that does not grow the file
-/// needs no commit of the file system's journal, which costs more than writing these bytes twice.
+/// A sync of fewer bytes than this is *small*. While syncs are small, zeros are written ahead of the records.
+///
+/// Later syncs then do not grow the file, and so need no commit of the file system's journal. Such a commit costs more
+/// than writing these bytes twice.
 const SMALL_SYNC_BYTES: u64 = 64 << 10;
 
-/// Zeros are written ahead only after this many small syncs in a row, and this many records in the segment.
+/// Zeros are written ahead only after this many small syncs in a row, and only if the segment has at least this many
+/// records.
 const SMALL_SYNCS_MIN: usize = 8;
 
-/// The zeros that are written at once.
+/// The number of zero bytes that are written ahead at once.
 const AHEAD_BYTES: u64 = 512 << 10;
 
 const SUFFIX: &str = ".log";
@@ -62,7 +67,7 @@ impl Segment {
         self.first + self.ends.len() as u64
     }
 
-    /// Where a record of this segment begins, or the next one would.
+    /// The offset of the record `sequence` in this segment. It may also be the record that will be appended next.
     fn offset(&self, sequence: u64) -> u64 {
         let index = (sequence - self.first) as usize;
         if index == 0 { RECORDS_OFFSET } else { self.ends[index - 1] }
@@ -72,7 +77,8 @@ impl Segment {
 /// The amount of data in a log that awaits compaction.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Backlog {
-    /// Bytes, counting at least a block for each record, so that this bounds the index too.
+    /// The size of the records in bytes. Each record counts as at least one block, so that a limit on this size also
+    /// limits the index.
     pub(crate) bytes: u64,
     /// Bytes of the volume that were zeroed.
     pub(crate) zeroed: u64,
@@ -104,17 +110,19 @@ impl Index {
 
 #[derive(Default)]
 struct Synced {
+    /// The last record that is durable.
     sequence: u64,
+    /// When "synced bytes" was last updated.
     marked_at: Option<Duration>,
     small_in_a_row: usize,
     has_failed: bool,
 }
 
-/// An open log. The methods that return a `Result` block.
+/// An open log. Every method that returns a `Result` does blocking I/O.
 pub(crate) struct Log {
     runtime: Runtime,
     directory: PathBuf,
-    /// Keeps the next device out until the last write of this one has ended.
+    /// The lock of the directory. It keeps anyone from opening the log again until the last write has ended.
     _lock: Arc<dyn DiskFile>,
     /// Held while a record or segment is added. The flag is true if a failed write may have left bytes behind.
     appending: Mutex<bool>,
@@ -135,8 +143,9 @@ pub(crate) fn segment_path(directory: &Path, first: u64) -> PathBuf {
     directory.join(format!("{first:020}{SUFFIX}"))
 }
 
-/// Passes the intact records of a segment to `visit`, with their offset and whether they are known to be synced.
-/// Returns the offset at which they end, or `None` if synced records are damaged or missing.
+/// Passes the intact records of a segment to `visit`, each with its offset and whether it is known to be synced.
+///
+/// Returns the offset at which the records end, or `None` if synced records are damaged or missing.
 pub(crate) fn scan(
     file: &dyn DiskFile,
     first: u64,
@@ -147,7 +156,7 @@ pub(crate) fn scan(
     if size >= mark.len() as u64 {
         read_exact_at(file, &mut mark, 0)?;
     }
-    // A mark with a wrong checksum counts as "nothing is synced".
+    // The *mark* is "synced bytes" with its checksum. A mark with a wrong checksum counts as "nothing is synced".
     let synced = match mark.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) {
         Some(marked) if encode_mark(marked) == mark => marked,
         _ => 0,
@@ -179,7 +188,7 @@ fn encode_mark(synced: u64) -> Vec<u8> {
 }
 
 impl Log {
-    /// Opens the log in a locked directory, with the records after `base`.
+    /// Opens the log in a locked directory, and loads the records after `base`, the last compacted record.
     pub(crate) fn open(
         runtime: &Runtime,
         directory: &Path,
@@ -279,7 +288,7 @@ impl Log {
             .sum()
     }
 
-    /// About how many chunks the log changes.
+    /// The approximate number of chunks (one MiB of the volume each) that the log changes.
     pub(crate) fn chunk_count(&self) -> u64 {
         let mut chunks: Vec<u32> =
             self.index.lock().extents.iter().map(|extent| extent.blocks.start / CHUNK_BLOCKS).collect();
@@ -295,7 +304,7 @@ impl Log {
             let active = index.active();
             (active.file.clone(), active.next(), active.offset(active.next()))
         };
-        // What a failed write left must not be read as records later.
+        // Cut off the bytes that a failed write left, so that they are not read as records later.
         if *is_torn {
             file.set_len(offset)?;
         }
@@ -338,7 +347,7 @@ impl Log {
         Ok(())
     }
 
-    /// Makes the records up to `sequence` durable. Callers that wait for one sync share the next.
+    /// Makes the records up to `sequence` durable. All callers that arrive during one sync share the next sync.
     pub(crate) fn sync(&self, sequence: u64) -> io::Result<()> {
         let mut synced = self.synced.lock();
         if synced.has_failed {
@@ -368,15 +377,17 @@ impl Log {
         if synced.marked_at.is_none_or(|at| now >= at + MARK_EVERY) {
             synced.marked_at = Some(now);
             for (file, end) in files {
-                // Ignore a failure: without the mark, damage would only be taken for a power cut.
+                // Ignore a failure: without the mark, damage would merely be mistaken for the effect of a power cut.
                 let _ = write_all_at(&*file, &encode_mark(end), 0);
             }
         }
         Ok(())
     }
 
-    /// The records after `sequence`, at least one and up to about `bytes_max`, with the number of the last. `None` if
-    /// there are none, or they were compacted.
+    /// Reads the records after `sequence`: at least one record, and at most about `bytes_max` bytes.
+    ///
+    /// Also returns the number of the last record that was read. Returns `None` if there are no such records, or if
+    /// they were compacted.
     pub(crate) fn records_after(&self, sequence: u64, bytes_max: u64) -> io::Result<Option<(Bytes, u64)>> {
         let (file, range, last) = {
             let index = self.index.lock();
@@ -399,7 +410,7 @@ impl Log {
         }
     }
 
-    /// Ends the current segment. Returns the number of its last record, and the index up to that.
+    /// Ends the current segment. Returns the number of its last record, and the index of all records up to that number.
     pub(crate) fn freeze(&self) -> io::Result<(u64, Extents)> {
         let _appending = self.appending.lock();
         let (next, is_empty) = {

@@ -1,5 +1,9 @@
 //! Background work on all volumes: runs garbage collection, copies the files that this member lacks, releases leases
 //! that were not resumed, and scrubs (verifies) the chunk store.
+//!
+//! The *catalog* lists the volumes. A *lease* is the right of one node to write a volume, and a *device* is a volume
+//! that is open under a lease. A *root* lists the files of a volume, in *pages*. A new root is *staged* (protected from
+//! garbage collection) while its files are copied to a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,27 +23,28 @@ use crate::name::VolumeName;
 use crate::storage::{CHUNKS_AT_ONCE, Need, Storage};
 use crate::store::Store;
 
-/// The minimum pause between two rounds. The pause is twenty times the duration of the last collection if that is
-/// longer.
+/// The minimum pause between two rounds of garbage collection. After a slow collection, the pause is twenty times the
+/// duration of that collection.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The time between two rounds while the catalog does not change.
 const IDLE_PAUSE: Duration = Duration::from_secs(20);
 
-/// How long a lease of this node may be without a device. The front end resumes its mounts at the start.
+/// How long a lease of this node may be without a device before the lease is released. After a restart, the node
+/// resumes its mounts within this time.
 const RESUMED_WITHIN: Duration = Duration::from_secs(60);
 
 /// How long a root may stay staged, in milliseconds: enough to copy the largest volume to a quorum.
 const STAGED_MAX_MS: u64 = 12 * 3_600_000;
 
-/// The pause of the scrub after each file: about 20 MiB a second.
+/// The pause after each file, which limits the scrub to about 20 MiB a second.
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 
-/// When the last scrub ended, in milliseconds since 1970.
+/// The file that records when the last scrub ended, in milliseconds since 1970.
 const SCRUB_FILE: &str = "scrubbed";
 
 impl Storage {
-    /// Verifies all files if that is due.
+    /// Verifies all files if the last scrub ended at least `every` ago.
     async fn scrub(self: &Arc<Self>, every: Duration) -> Result<(), Error> {
         let runtime = &self.runtime;
         let path = self.settings.directory.join(SCRUB_FILE);
@@ -66,7 +71,7 @@ impl Storage {
             runtime
                 .blocking("volumes-scrub", move || write_file_durable(&*disk, &path, now.as_bytes(), true))
                 .await??;
-            // Wake garbage collection, which has the damaged files repaired.
+            // Wake garbage collection, which finds the damaged files and starts their repair.
             self.state.send_modify(|_| {});
         }
         Ok(())
@@ -99,6 +104,7 @@ impl Engine {
         let clock = &*self.storage.runtime.clock;
         let mut state = storage.state.subscribe();
         let mut pause = PAUSE;
+        // Whether the last round interrupted its copying to count the files again. The next round then starts at once.
         let mut is_copying = false;
         loop {
             if !is_copying {
@@ -114,7 +120,7 @@ impl Engine {
             });
             pause = PAUSE.max(clock.monotonic().saturating_sub(began) * 20);
             if !is_current {
-                // Fetch nothing: the catalog may be outdated, so the lacking files were only counted.
+                // Only count the lacking files and fetch none, because the catalog may be outdated.
                 continue;
             }
             let fetching: Vec<_> = lacking.iter().map(|file| self.repair(*file)).collect();
@@ -139,7 +145,7 @@ impl Engine {
         }
     }
 
-    /// Gets a file from another member, or from a snapshot in the registry.
+    /// Gets a file from another member, or from a snapshot in the registry. Returns whether that succeeded.
     async fn repair(&self, file: ChunkId) -> bool {
         if self.storage.obtain(file, Need::Copy).await.is_ok() {
             return true;
@@ -157,10 +163,11 @@ impl Engine {
         from_snapshot.await.unwrap_or(false)
     }
 
-    /// Releases the leases of this node that have no device, which also compacts their logs.
+    /// Releases the leases of this node that have no device. A release also compacts the volume's log of writes.
     async fn keep_releasing_unused_leases(self: Arc<Self>) {
         let storage = &self.storage;
         let clock = &*self.storage.runtime.clock;
+        // The key is the name of a volume and the fencing token of its lease.
         let mut closed_since: BTreeMap<(VolumeName, u64), Duration> = BTreeMap::new();
         loop {
             clock.sleep(5 * PAUSE).await;

@@ -1,4 +1,8 @@
 //! What the engine does as a member of a cluster: it applies the agreed commands, and answers the other members.
+//!
+//! The commands change the *catalog*, which lists the volumes with their *leases* (the right of one node to write a
+//! volume). For each volume, the catalog has a *root*, which lists the compacted files, and a *tail*, which has the
+//! later writes. `own` is the catalog of this node alone, and `shared` is the catalog of the cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +23,7 @@ use crate::name::VolumeName;
 use crate::replicas::Replicas;
 use crate::storage::{CATALOG_FILE, CHUNKS_AT_ONCE, Need};
 
-/// How often a part of a tail is written again while the disk is full.
+/// The pause between attempts to write a part of a tail while the disk is full.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
 fn unreadable(what: &str) -> io::Error {
@@ -27,7 +31,8 @@ fn unreadable(what: &str) -> io::Error {
 }
 
 impl Engine {
-    /// Makes the volumes those of a cluster. This node's own are imported once it has a quorum.
+    /// Switches to the volumes of a cluster. This node's own volumes are imported into the cluster once the node
+    /// reaches a quorum.
     pub async fn join(&self, replicas: Arc<dyn Replicas>) -> Result<(), Error> {
         let storage = self.storage.clone();
         let switch = move || {
@@ -50,8 +55,8 @@ impl Engine {
         self.storage.runtime.blocking("volumes-join", switch).await?
     }
 
-    /// Ends all leases of a node that was removed from its cluster. Its copies are set aside: if they stayed in use,
-    /// each volume would have two writers.
+    /// Ends all leases of a node that was removed from its cluster. The node's copies of the volumes are moved to
+    /// another directory: if they stayed in use, each volume would have two writers.
     pub async fn leave(&self) -> Result<(), Error> {
         let storage = self.storage.clone();
         let devices = self.devices.clone();
@@ -92,8 +97,8 @@ impl Engine {
 
     /// The number of files that this member still has to copy.
     ///
-    /// It is at least 1 until the files of the newest roots are counted, and while the founder has volumes or writes
-    /// that it has not handed to the cluster.
+    /// The result is at least 1 while the true number is unknown. That is the case until the files of the newest roots
+    /// are counted, and while the cluster's founder has volumes or writes that it has not handed to the cluster.
     #[must_use]
     pub fn chunks_to_copy(&self) -> u64 {
         let (new_roots, has_local) = {
@@ -111,7 +116,7 @@ impl Engine {
     /// Whether this node is in a cluster that has volumes, and has not reached a quorum since it started.
     pub async fn lacks_first_quorum(&self) -> bool {
         let Some(replicas) = self.storage.replicas() else { return false };
-        // The saved catalog may be from before the first volume.
+        // Ask `replicas` too, because the saved catalog may be older than the first volume.
         (self.has_volumes() || replicas.has_catalog())
             && !self.storage.is_current()
             && self.storage.catch_up().await.is_err()
@@ -129,7 +134,7 @@ impl Engine {
         })
     }
 
-    /// The volumes that a member writes, or of which it alone may have writes.
+    /// The volumes that `member` writes, and the volumes with a local lease, whose last writes may be on one node only.
     #[must_use]
     pub fn held_by(&self, member: u64) -> Vec<VolumeName> {
         let state = self.storage.state.borrow();
@@ -176,6 +181,8 @@ impl Engine {
             let job_storage = storage.clone();
             let records = records.clone();
             let pin = pin.clone();
+            // If the write fails, free the disk's ballast (space that is reserved for emergencies) for the next
+            // attempt.
             let seal = move || {
                 job_storage
                     .store
@@ -199,19 +206,19 @@ impl Engine {
         Ok(outcome)
     }
 
-    /// The encoded catalog after all applied commands. It can replace those commands once [`Engine::sync_files`] has
-    /// returned.
+    /// The encoded catalog after all applied commands. The result can replace those commands in the cluster's log once
+    /// [`Engine::sync_files`] has returned.
     #[must_use]
     pub fn state(&self) -> Bytes {
         Catalog { keeps_files: true, ..self.storage.state.borrow().shared.clone() }.encode()
     }
 
-    /// Makes the files durable that applied commands have written. Blocks.
+    /// Syncs the files that the applied commands have written. Blocks.
     pub fn sync_files(&self) -> io::Result<()> {
         self.storage.store.sync()
     }
 
-    /// Continues from an [`Engine::state`], or from the beginning.
+    /// Replaces the cluster's catalog by a result of [`Engine::state`], or by an empty catalog for `None`.
     ///
     /// # Errors
     /// If the state is not understood.
@@ -239,7 +246,7 @@ impl Engine {
     /// Makes sure that this node has all files of all volumes.
     ///
     /// # Errors
-    /// As [`Engine::hold`], and without a quorum.
+    /// In the same cases as [`Engine::hold`], and if there is no quorum.
     pub async fn hold_all(&self) -> Result<(), Error> {
         self.storage.catch_up().await?;
         loop {
@@ -251,13 +258,13 @@ impl Engine {
         }
     }
 
-    /// A file for another member; `None` if it is missing or damaged here.
+    /// Reads a file that another member asks for; `None` if the file is missing or damaged here.
     pub async fn file(&self, file: ChunkId) -> Option<Bytes> {
         let storage = self.storage.clone();
         self.storage.runtime.blocking("volumes-send", move || storage.store.get(file).ok()).await.ok()?
     }
 
-    /// Answers a request for the holder of a lease.
+    /// Answers a request that is addressed to the holder of the lease with the fencing token `token`.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease has ended, [`Error::Unavailable`] if its device is not open here.

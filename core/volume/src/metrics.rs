@@ -42,7 +42,7 @@ impl Engine {
     }
 }
 
-/// Reads the catalog when the metrics are requested.
+/// Computes gauges from the catalog (the list of volumes) and the open volumes whenever the metrics are requested.
 #[derive(Debug)]
 struct Totals {
     storage: Weak<Storage>,

@@ -7,7 +7,7 @@ use dockless_registry::access::Namespace;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The longest name that CSI may send.
+/// The maximum length of a name that a Container Storage Interface (CSI) client may send.
 const NAME_BYTES_MAX: usize = 128;
 
 /// The name of a volume, as docker allows it: `[a-zA-Z0-9][a-zA-Z0-9_.-]*`, at most 128 bytes.
@@ -15,7 +15,7 @@ const NAME_BYTES_MAX: usize = 128;
 #[serde(try_from = "String", into = "String")]
 pub struct VolumeName(String);
 
-/// The beginning of a text that is no [`VolumeName`].
+/// The error for a text that is not a valid [`VolumeName`]. It contains the beginning of that text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a volume name: use up to {NAME_BYTES_MAX} letters, digits, '_', '.' and '-', and begin with a letter or digit"
@@ -39,7 +39,9 @@ impl VolumeName {
     }
 
     /// The repository whose access rules and quotas apply to the volume, and which has its snapshots: `volumes/NAME`.
-    /// If that is no repository name, it is `volumes/LETTERS/HASH`, with the letters and digits in lower case.
+    ///
+    /// If that is not a valid repository name, the repository is `volumes/LETTERS/HASH`. `LETTERS` has the letters and
+    /// digits of the volume's name in lower case, and `HASH` is the beginning of the name's SHA-256.
     #[must_use]
     pub fn repository(&self) -> RepositoryName {
         let prefix = Namespace::Volumes.prefix();

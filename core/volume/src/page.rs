@@ -1,6 +1,8 @@
 //! A *page* records where the blocks of one GiB of a volume are. Each MiB has at most one *chunk* file. Changes that
-//! are too sparse to justify a new chunk are *patches* over the old chunk. The blocks of patches are in *packs*: files
-//! in the format of a chunk, with blocks from anywhere in the page. Integers are little-endian.
+//! are too sparse to justify a new chunk are *patches* over the old chunk.
+//!
+//! The blocks of patches are in *packs*: files in the format of a chunk, with blocks from anywhere in the page.
+//! Integers are little-endian.
 //!
 //! ```text
 //! page:  "DKP1" | chunks
@@ -9,7 +11,7 @@
 //! pack:  bytes u32 | SHA-256
 //! patch: first block u32 | pack u16, or 65535 for zeros | first position in the pack u8 | further blocks u8
 //! ```
-//! A page without patches has the first form, which all releases read.
+//! A page without patches has the `DKP1` form, which all releases can read.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +20,7 @@ use bytes::Buf as _;
 
 use crate::chunk::{CHUNK_BLOCKS, ChunkId, PAGE_CHUNKS};
 
-/// Blocks of a page.
+/// The number of blocks in a page.
 pub(crate) const PAGE_BLOCKS: u32 = PAGE_CHUNKS * CHUNK_BLOCKS;
 
 /// The pack number that marks a patch of zeros, which has no pack.
@@ -36,7 +38,9 @@ pub(crate) type SizedFile = (ChunkId, u32);
 pub(crate) struct Patch {
     /// The first block, counted from the beginning of the page.
     pub(crate) block: u32,
+    /// The index of the pack in `Page::packs`, or `ZEROS`.
     pub(crate) pack: u16,
+    /// The position of the first block in the pack.
     pub(crate) position: u8,
     /// The number of blocks after the first.
     pub(crate) further: u8,
@@ -59,7 +63,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// The position of a chunk of the volume in its page.
+    /// Converts the number of a chunk in the volume to the chunk's position in its page.
     pub(crate) const fn position(chunk: u32) -> u16 {
         (chunk % PAGE_CHUNKS) as u16
     }
@@ -72,7 +76,7 @@ impl Page {
         self.chunks.values().chain(&self.packs).copied()
     }
 
-    /// Its chunks and packs.
+    /// The chunks and packs of the page.
     pub(crate) fn files(&self) -> impl Iterator<Item = ChunkId> + '_ {
         self.sized_files().map(|(id, _)| id)
     }

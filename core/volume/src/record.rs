@@ -1,10 +1,11 @@
-//! A record encodes one write to a volume, both in the log of the lease holder and in the tail (the part of the log
-//! that a cluster has replicated).
+//! A record encodes one write to a volume, both in the log of the node that writes the volume and in the copy of that
+//! log that a cluster replicates.
 //!
 //! ```text
 //! CRC-32 u32 of the rest | kind u32: 1 write, 2 zero | sequence u64 | first block u32 | blocks u32 | data of a write
 //! ```
-//! Integers are little-endian. The sequence numbers of a volume have no gaps, also from one lease to the next.
+//! Integers are little-endian. The sequence numbers of a volume have no gaps, even when another node takes over the
+//! writing.
 
 use bytes::Bytes;
 
@@ -20,7 +21,9 @@ const ZERO: u32 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordHeader {
     pub(crate) sequence: u64,
+    /// The first block that is written.
     pub(crate) block: u32,
+    /// The number of blocks.
     pub(crate) blocks: u32,
     pub(crate) is_zero: bool,
 }

@@ -8,7 +8,8 @@ use crate::chunk::ChunkId;
 use crate::error::Error;
 use crate::name::VolumeName;
 
-/// The members of a cluster, which agree on one order of commands. Each passes them to [`Engine::apply`](crate::Engine::apply).
+/// The members of a cluster, which agree on one order of commands. Each member passes the commands to
+/// [`Engine::apply`](crate::Engine::apply).
 ///
 /// Without a quorum, the methods that need one end with [`Error::Unavailable`] within a second.
 #[async_trait]
@@ -16,31 +17,35 @@ pub trait Replicas: Send + Sync {
     /// The member id of this node.
     fn member(&self) -> u64;
 
-    /// Whether all members are known to read patches (sparse changes over a chunk), and to apply the checkpoints that
-    /// merge patches.
+    /// Whether all members are known to support patches (sparse changes over a data file): they can read patches, and
+    /// can apply the commands that merge patches into those files.
     fn all_read_patches(&self) -> bool;
 
     /// Whether the cluster is known to have a catalog, which it gets with its first volume.
     fn has_catalog(&self) -> bool;
 
-    /// Whether the cluster has a catalog of which this node has applied nothing.
+    /// Whether the cluster has a catalog, but this node has not applied any of its commands yet.
     fn lacks_catalog(&self) -> bool;
 
-    /// Makes the [`Engine::state`](crate::Engine::state) durable on this node, with every command that it has begun to apply. Needs no quorum.
+    /// Makes the [`Engine::state`](crate::Engine::state) durable on this node. The saved state includes every command
+    /// that the node has begun to apply. Needs no quorum.
     async fn save_state(&self) -> Result<(), Error>;
 
-    /// Gets a command onto the disks of a quorum, and waits until this node has applied it. It may be applied more than
-    /// once; the outcome is that of the first time. If `is_repeatable`, any outcome will do, and this node may lag.
+    /// Stores a command on the disks of a quorum, and waits until this node has applied it.
+    ///
+    /// The command may be applied more than once; the call returns the outcome of the first application. With
+    /// `is_repeatable`, the call may return the outcome of any application, and does not wait until this node has
+    /// applied the command.
     async fn submit(&self, command: Bytes, is_repeatable: bool) -> Result<Outcome, Error>;
 
     /// Waits until this node has applied all commands that were acknowledged. `nothing` is a command without effect.
     async fn catch_up(&self, nothing: Bytes) -> Result<(), Error>;
 
-    /// Waits until a quorum has applied all commands that this node has applied, and then [holds](crate::Engine::hold)
-    /// these files.
+    /// Waits until a quorum has applied all commands that this node has applied, and has stored `files` durably with
+    /// [`Engine::hold`](crate::Engine::hold).
     async fn spread(&self, files: &[ChunkId]) -> Result<(), Error>;
 
-    /// A file from another member, verified.
+    /// Fetches a file from another member, and verifies its hash.
     async fn fetch(&self, file: ChunkId) -> Result<Bytes, Error>;
 
     /// Passes a request to [`Engine::answer_call`](crate::Engine::answer_call) of another member, at most once.

@@ -10,14 +10,16 @@ pub struct Settings {
     pub directory: PathBuf,
     /// The name of this node in messages.
     pub name: String,
-    /// Refuse all changes, and new leases.
+    /// Refuse all changes, and new leases (the right to write a volume).
     pub read_only: bool,
     /// How often all chunks are verified; `None` means never.
     pub scrub_every: Option<Duration>,
     /// Public keys of other nodes whose snapshots are accepted, in hexadecimal.
     pub trusted_keys: Vec<String>,
-    /// The size of a log at which it is compacted. Writes wait at four times that, and a step of a compaction copies
-    /// half as much from older files.
+    /// A volume's log of writes is compacted when it reaches this size in bytes.
+    ///
+    /// Writes wait when the log reaches four times this size. One compaction step usually copies at most half of this
+    /// size from older files.
     pub compact_bytes: u64,
     /// An id of the machine, which differs between machines that were cloned from one disk; `None` if there is no such
     /// id.

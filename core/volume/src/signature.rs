@@ -1,5 +1,7 @@
-//! Signatures of snapshots. The kernel parses the file system on a volume, and a crafted one can attack it. So a
-//! snapshot is accepted only with the signature of a trusted node, whoever has pushed it.
+//! Signatures of snapshots. The kernel parses the file system on a volume, and a crafted file system can attack the
+//! kernel.
+//!
+//! So a snapshot is accepted only with the signature of a trusted node, no matter who has pushed the snapshot.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -13,7 +15,7 @@ use dockless_runtime::{Disk, Runtime};
 use crate::error::Error;
 use crate::settings::Settings;
 
-/// The file of the key in the directory of volumes.
+/// The file with this node's signing key, in the directory of volumes.
 pub const KEY_FILE: &str = "node.key";
 
 /// The file with a hash of [`Settings::machine`]. Backups leave it out, so that a restored node keeps its key on any
@@ -32,7 +34,7 @@ pub trait SwarmKeys: Send + Sync {
     fn is_member(&self, key: &[u8; 32]) -> bool;
 }
 
-/// The Ed25519 key of this node's volumes.
+/// The Ed25519 key with which this node signs snapshots.
 pub(crate) struct Key {
     seed: [u8; 32],
     pair: Ed25519KeyPair,
@@ -40,7 +42,8 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// Reads the key, or makes one that [`Key::keep`] stores. Blocks.
+    /// Reads the key, or generates one if there is none. A generated key is not stored until [`Key::keep`] is called.
+    /// Blocks.
     pub(crate) fn open(runtime: &Runtime, directory: &Path) -> Result<Self, Error> {
         let path = directory.join(KEY_FILE);
         let mut seed = [0; 32];
@@ -74,7 +77,7 @@ impl Key {
         Ok(key)
     }
 
-    /// Makes the key and its directory durable. One caller at a time. Blocks.
+    /// Makes the key and its directory durable. Calls must not overlap. Blocks.
     pub(crate) fn keep(&self, disk: &dyn Disk, settings: &Settings) -> io::Result<()> {
         if !self.is_stored.load(Ordering::Relaxed) {
             create_dir_durable(disk, &settings.directory)?;

@@ -1,8 +1,8 @@
 //! Exports and imports snapshots of volumes as OCI artifacts.
 //!
 //! A snapshot is an index with one manifest for each *page*, the map of one GiB of the volume. The page is the
-//! manifest's configuration, and its data files (chunks and packs) are the layers. One annotation of the index
-//! describes the *root*, the list of all pages, and another annotation has the signatures.
+//! manifest's config blob, and its data files (chunks and packs) are the layers. One annotation of the index describes
+//! the *root*, the list of all pages, and another annotation has the signatures.
 
 use std::sync::Arc;
 
@@ -30,11 +30,12 @@ const SNAPSHOT: &str = "application/vnd.dockless.volume.snapshot.v1";
 const PAGE: &str = "application/vnd.dockless.volume.page.v1";
 const CHUNK: &str = "application/vnd.dockless.volume.chunk.v1";
 
-/// Annotations of the index.
+/// The annotation of the index that has the `Description` as JSON.
 const DESCRIPTION: &str = "dev.dockless.volume.snapshot";
+/// The annotation of the index that has the signatures of the description.
 const SIGNATURES: &str = "dev.dockless.volume.signatures";
 
-/// The number of blobs that are copied at the same time, and so share the syncs of the registry's metadata.
+/// The number of blobs that are copied at the same time. Concurrent copies share the syncs of the registry's metadata.
 const BLOBS_AT_ONCE: usize = 8;
 
 /// The signed description of a snapshot, which is stored in an annotation of its index.
@@ -46,7 +47,7 @@ struct Description {
     root: Root,
 }
 
-/// A snapshot of a trusted node.
+/// A snapshot that a trusted node has signed.
 pub(crate) struct Verified {
     name: SnapshotName,
     digest: Digest,
@@ -54,7 +55,8 @@ pub(crate) struct Verified {
     pub(crate) root: Root,
 }
 
-/// The prefix keeps these signatures apart from anything else that the same key signs.
+/// The bytes that are signed for a description. The prefix keeps these signatures apart from anything else that the
+/// same key signs.
 fn signed_bytes(description: &str) -> Vec<u8> {
     format!("{SNAPSHOT}\n{description}").into_bytes()
 }
@@ -108,10 +110,12 @@ impl Engine {
         registry.check_not_mirrored(&repository)?;
         match self.find_index(&snapshot).await {
             Ok(_) => return Err(Error::SnapshotExists(snapshot.to_string())),
-            // In a swarm, an absent member must not prevent a snapshot. The push also requires that the tag is new.
+            // Go on even if the lookup is unavailable, because an absent member of a swarm must not prevent a snapshot.
+            // The push below checks again that the tag is new.
             Err(Error::SnapshotUnknown(_) | Error::Unavailable(_)) => {}
             Err(error) => return Err(error),
         }
+        // Record this node's key in the catalog (the list of volumes), so that all members trust its snapshots.
         let key = storage.key().public();
         if !storage.state.borrow().catalog().signers.contains(&key) {
             storage.keep_key().await?;
@@ -152,7 +156,8 @@ impl Engine {
         };
         let pushing: Vec<_> = page.files().chain([id]).map(push).collect();
         let refused: Vec<_> = stream::iter(pushing).buffer_unordered(BLOBS_AT_ONCE).try_collect().await?;
-        // A quota counts an upload twice while it ends, so the last files may fit only one at a time.
+        // Retry the refused files one at a time. A quota counts an upload twice while the upload is being completed, so
+        // the last files may not fit concurrently.
         for file in refused.into_iter().flatten() {
             self.export_file(repository, file).await?;
         }
@@ -172,6 +177,7 @@ impl Engine {
     async fn export_file(&self, repository: &RepositoryName, file: ChunkId) -> Result<(), Error> {
         let registry = self.registry()?;
         let digest = file.digest();
+        // Skip the upload if the repository has the blob, and the blob can be protected from garbage collection.
         if registry.collector().want_everywhere(repository, &digest).await.is_ok()
             && registry.replicas().stores_blob(repository, &digest).await?
         {
@@ -222,6 +228,7 @@ impl Engine {
         let mut last = None;
         let context = RequestContext::by_owner(&repository);
         loop {
+            // This is a page of the tag list, not a page of a volume.
             let page = match self.registry()?.contents().tags(&context, None, last.as_deref()).await {
                 Err(RegistryError::NameUnknown) => break,
                 page => page?.complete()?.0,
@@ -278,14 +285,17 @@ impl Engine {
         }
     }
 
-    /// Copies the files of a snapshot into the chunk store, and stages its root for a volume. Only what the signed
-    /// root names is read, whatever the manifests list.
+    /// Copies the files of a snapshot into the chunk store, and stages its root for a volume. Staging protects the
+    /// files from garbage collection.
+    ///
+    /// Only the files that the signed root refers to are read, regardless of what the manifests list.
     pub(crate) async fn import_snapshot(&self, source: &Verified, volume: &VolumeName) -> Result<Pin, Error> {
         let storage = &self.storage;
-        // Make sure that a catalog exists: chunks without one would be taken for those of a former cluster.
+        // Submit an empty command so that a catalog exists. Without a catalog, the chunks would be mistaken for those
+        // of a former cluster.
         storage.change(volume, Command::Nothing).await?;
         storage.keep_key().await?;
-        // This counts as a pull, so that the snapshot does not expire meanwhile.
+        // Fetch the index, because that counts as a pull and keeps the snapshot from expiring during the import.
         let context = RequestContext::by_owner(&source.name.repository);
         self.registry()?.manifest(&context, &Reference::Digest(source.digest.clone())).await?;
         let pin = storage.store.pin(Root::default(), Vec::new());
@@ -319,7 +329,8 @@ impl Engine {
         };
         let context = RequestContext::by_owner(&source.name.repository);
         storage.store.keep(file, Some(pin));
-        // Even a file that is here must be in the repository: a copy of the index alone gives no access to the content.
+        // Require the file in the repository even if the chunk store has it. Otherwise a copy of the index alone would
+        // give access to the content.
         if registry.replicas().stores_blob(&context.repository, &digest).await?
             && storage.with_files(move |store| Ok(store.get(file).is_ok() && store.has(file))).await?
         {

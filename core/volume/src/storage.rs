@@ -1,5 +1,10 @@
-//! The state that all parts of the engine share: the catalog (all volumes and their leases) and the chunk store, of
-//! this node alone or of its cluster. The directory of volumes has this layout:
+//! The state that all parts of the engine share: the catalog (all volumes and their leases) and the chunk store (their
+//! data files). Both belong either to this node alone or to its cluster.
+//!
+//! A *lease* is the right of one node to write a volume. A *root* lists the compacted files of a volume, in *pages*. A
+//! *pin* protects files from garbage collection.
+//!
+//! The directory of volumes has this layout:
 //!
 //! ```text
 //! node.key          the key that identifies this node and signs its snapshots
@@ -42,13 +47,14 @@ pub(crate) const LOGS: &str = "logs";
 /// data.
 pub(crate) const CATALOG_BYTES_MAX: usize = 256 << 20;
 
-/// Chunks that one job reads, writes or fetches at the same time, each with up to 2 MiB of memory.
+/// The number of chunks that one job reads, writes or fetches at the same time. Each takes up to 2 MiB of memory.
 pub(crate) const CHUNKS_AT_ONCE: usize = 4;
 
-/// Files in one request to the members, which have to fetch them within its time limit.
+/// The number of files that one request asks the members to fetch. They have to finish within the time limit of that
+/// request.
 const SPREAD_AT_ONCE: usize = 32;
 
-/// How often one read fetches the same file.
+/// The maximum number of times that one read fetches the same file.
 const FETCHES_MAX: usize = 3;
 
 /// Why a file is fetched.
@@ -56,19 +62,20 @@ const FETCHES_MAX: usize = 3;
 pub(crate) enum Need {
     /// A volume is being read or compacted, which may use the reserve of the disk.
     Read,
-    /// This member is to have a copy.
+    /// This member needs its own replica of the file.
     Copy,
 }
 
 /// The catalog of this node and the catalog of its cluster.
 #[derive(Default)]
 pub(crate) struct State {
-    /// The catalog of this node alone. In a cluster it stays in force, and unchanged, until it is imported.
+    /// The catalog of this node alone. After the node has entered a cluster, this catalog stays in use, unchanged,
+    /// until the cluster has imported it.
     pub(crate) own: Option<Catalog>,
     /// The catalog of the cluster, as far as this node has applied its commands.
     pub(crate) shared: Catalog,
     pub(crate) replicas: Option<Arc<dyn Replicas>>,
-    /// Grows whenever `shared` may refer to files that this member does not have.
+    /// A counter that is incremented whenever `shared` may refer to files that this member does not have.
     pub(crate) new_roots: u64,
 }
 
@@ -125,14 +132,16 @@ pub(crate) struct Storage {
     pub(crate) state: watch::Sender<State>,
     /// Held while the files of the key or the catalog change.
     pub(crate) writing: Mutex<()>,
-    /// Whether the catalog of the cluster has caught up since the start. Before, it may lack files that are in use.
+    /// Whether this node has caught up with the cluster's catalog since the node started. Until then, its copy of the
+    /// catalog may not list all files that are in use.
     pub(crate) is_current: AtomicBool,
     pub(crate) counters: Counters,
     /// What the last garbage collection has found.
     pub(crate) lacking: Mutex<Lacking>,
     /// Held by a garbage collection.
     pub(crate) collecting: Arc<tokio::sync::Mutex<()>>,
-    /// Concurrent reads of a lacking file share one fetch. One lock for each first byte of a hash.
+    /// Locks that make concurrent reads of a lacking file share one fetch. The first byte of the file's hash selects
+    /// the lock.
     fetching: Vec<tokio::sync::Mutex<()>>,
 }
 
@@ -157,13 +166,13 @@ impl Storage {
         let directory = &settings.directory;
         let mut key = Key::open(&runtime, directory)?;
         if disk.stat(directory).is_ok() {
-            // The last process may have died before its catalog was durable.
+            // Sync the directory, because the previous process may have died before its catalog was durable.
             disk.sync_dir(directory)?;
         }
         let own = read_catalog(disk, &directory.join(CATALOG_FILE))?;
         let has_catalog = own.is_some();
         // Only a node without volumes gets a new key. With volumes, the disk may just have moved to another machine,
-        // and their users refer to the key.
+        // and the users of the volumes still refer to the old key.
         let is_unused = !is_member && own.as_ref().is_none_or(|own| own.volumes.is_empty());
         if is_unused && key.is_of_another_machine(disk, &settings) {
             key = key.replace(&runtime, &settings)?;
@@ -172,6 +181,7 @@ impl Storage {
             );
         }
         key.note_machine(disk, &settings);
+        // A node outside a cluster always has its own catalog, which starts empty.
         let own = if has_catalog || is_member { own } else { Some(Catalog::default()) };
         let storage = Self {
             store: Store::new(runtime.disk.clone(), directory),
@@ -246,7 +256,7 @@ impl Storage {
         self.state.borrow().catalog().volumes.get(name).cloned().ok_or_else(|| Error::Unknown(name.clone()))
     }
 
-    /// A volume, and a pin for its base and tail.
+    /// Returns the entry of a volume, and a pin for its compacted files and its replicated writes.
     pub(crate) fn pinned_entry(&self, name: &VolumeName) -> Result<(CatalogEntry, Pin), Error> {
         // Pin while the catalog is borrowed, so that garbage collection cannot see a later catalog without the pin.
         let state = self.state.borrow();
@@ -275,7 +285,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Hands the volumes that this node had alone to its cluster.
+    /// Hands over to the cluster the volumes that this node had before it entered the cluster.
     async fn import(self: &Arc<Self>, replicas: &dyn Replicas) -> Result<(), Error> {
         let Some(own) = self.state.borrow().own.as_ref().map(Catalog::encode) else { return Ok(()) };
         let command = envelope::encode(&Command::Import { node: self.node().id }, [&own]);
@@ -303,7 +313,7 @@ impl Storage {
         Ok(self.runtime.blocking("volumes-key", keep).await??)
     }
 
-    /// Applies a command durably. It runs to its end even if the caller goes away.
+    /// Applies a command durably. The command runs to completion even if the caller goes away.
     pub(crate) async fn submit(self: &Arc<Self>, command: Command) -> Result<Outcome, Error> {
         self.submit_with(command, Bytes::new()).await
     }
@@ -344,6 +354,7 @@ impl Storage {
         if outcome.is_ok() {
             let disk = &*self.runtime.disk;
             let directory = &self.settings.directory;
+            // On a full disk, free the ballast (space that is reserved for emergencies), so that the catalog fits.
             self.runtime.budget.release_ballast();
             self.key().keep(disk, &self.settings)?;
             write_file_durable(disk, &directory.join(CATALOG_FILE), &catalog.encode(), true)?;
@@ -352,7 +363,7 @@ impl Storage {
         Ok(Some(outcome))
     }
 
-    /// Like [`Storage::submit`], with a refusal as the error for the user.
+    /// Like [`Storage::submit`], but converts a refusal into an error for the user.
     pub(crate) async fn change(self: &Arc<Self>, name: &VolumeName, command: Command) -> Result<(), Error> {
         self.submit(command).await?.map_err(|refusal| match refusal {
             Refusal::Unknown => Error::Unknown(name.clone()),
@@ -402,7 +413,8 @@ impl Storage {
         Ok(self.runtime.blocking("volumes-sync", move || this.store.sync()).await??)
     }
 
-    /// Makes sure that a file is here. Its name is durable after [`Storage::sync_files`].
+    /// Fetches a file from another member, unless this node has it. The file's directory entry is durable after
+    /// [`Storage::sync_files`].
     pub(crate) async fn obtain(self: &Arc<Self>, file: ChunkId, need: Need) -> Result<(), Error> {
         let _fetching = self.fetching[usize::from(file.0[0])].lock().await;
         let this = self.clone();

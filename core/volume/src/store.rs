@@ -1,6 +1,10 @@
-//! The chunk store: files that are named by their SHA-256, in 16 directories. All methods block.
+//! The chunk store: files that are named by their SHA-256, in 16 directories. The methods do blocking I/O.
 //!
-//! A file gets its name only after it was synced. It stays as long as the catalog or a [`Pin`] refers to it.
+//! A file gets its name only after it was synced. It stays as long as the catalog (the list of volumes) or a [`Pin`]
+//! refers to it.
+//!
+//! A *root* describes the content of a volume. It lists *pages*, and each page lists the data files of one GiB:
+//! *chunks* (the blocks of one MiB) and *packs* (scattered blocks, which a page lays over its chunks as *patches*).
 
 use std::collections::{BTreeSet, HashSet};
 use std::io::{self, ErrorKind};
@@ -24,14 +28,15 @@ use crate::page::Page;
 /// The maximum number of chunks that stay open. Each takes a file descriptor and 4 KiB.
 const OPEN_MAX: usize = 128;
 
-/// The maximum number of cached pages (see `page`). Each takes 70 KiB plus its patches: 1 MiB if half of its blocks
-/// have a patch.
+/// The maximum number of cached pages. Each takes 70 KiB plus its patches, or about 1 MiB if half of its blocks have a
+/// patch.
 const PAGES_MAX: usize = 128;
 
 /// The maximum number of damaged files that are remembered. Further damage is found again when the file is read.
 const DAMAGED_MAX: usize = 10_000;
 
 const DIRECTORY: &str = "chunks";
+/// The extension of a file that is still being written.
 const UNFINISHED: &str = "new";
 
 /// Why blocks cannot be read.
@@ -48,7 +53,7 @@ impl From<io::Error> for ReadError {
     }
 }
 
-/// Keeps files from garbage collection until it is dropped.
+/// Protects files from garbage collection until the pin is dropped.
 #[derive(Clone)]
 pub(crate) struct Pin(Arc<Mutex<Pinned>>);
 
@@ -73,20 +78,20 @@ pub(crate) struct Store {
     pins: Mutex<Vec<Weak<Mutex<Pinned>>>>,
     /// During a garbage collection: the files that were stored or relied on since it began.
     touched: Mutex<Option<HashSet<ChunkId>>>,
-    /// Directories with names that are not durable yet.
+    /// The directories that have entries which are not durable yet.
     unsynced: Mutex<BTreeSet<PathBuf>>,
     /// Held while `unsynced` is synced, so that no caller returns while another caller is still syncing its
     /// directories.
     syncing: Mutex<()>,
-    /// Directories that are known to be durable themselves.
+    /// The directories whose own creation is known to be durable.
     created: Mutex<BTreeSet<PathBuf>>,
     damaged: Mutex<BTreeSet<ChunkId>>,
-    /// Numbers the temporary names of files that are being written.
+    /// A counter for the temporary names of files that are being written.
     unfinished: AtomicU64,
 }
 
 impl Store {
-    /// The store of a directory of volumes. Nothing is created before the first file.
+    /// The store of a directory of volumes. Nothing is created on disk until the first file is stored.
     pub(crate) fn new(disk: Arc<dyn Disk>, volumes: &Path) -> Self {
         Self {
             disk,
@@ -208,7 +213,7 @@ impl Store {
         Ok(shard)
     }
 
-    /// Makes the names of all files durable that were stored or found.
+    /// Syncs the directories of all files that were stored or found, so that their names are durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         let _syncing = self.syncing.lock();
         let shards = std::mem::take(&mut *self.unsynced.lock());
@@ -233,7 +238,7 @@ impl Store {
     }
 
     fn classify_error(&self, id: ChunkId, error: io::Error) -> ReadError {
-        /// An unreadable sector.
+        /// The error number for an unreadable sector.
         const EIO: i32 = 5;
         match error.kind() {
             ErrorKind::NotFound => ReadError::Lacking(id),
@@ -243,7 +248,7 @@ impl Store {
         }
     }
 
-    /// A whole file, verified.
+    /// Reads a whole file, and verifies its hash.
     pub(crate) fn get(&self, id: ChunkId) -> Result<Bytes, ReadError> {
         let bytes = read_file(&*self.disk, &self.path(id), FILE_BYTES_MAX)
             .map_err(|error| self.classify_error(id, error))?;
@@ -266,7 +271,8 @@ impl Store {
         Page::decode(&self.get(id)?).ok_or_else(|| ReadError::Other(unknown()))
     }
 
-    /// Reads blocks of a volume: from `newer` where it has them, otherwise from the chunks of `root`.
+    /// Reads blocks of a volume: from `newer` (the writes in the volume's log) if they are there, otherwise from the
+    /// chunks of `root`.
     pub(crate) fn read(
         &self,
         root: &Root,
@@ -372,7 +378,8 @@ impl Store {
         Ok(files)
     }
 
-    /// Begins or ends a garbage collection. What is in use must be determined after it began.
+    /// Begins or ends a garbage collection. The caller must determine the files in use only after the collection has
+    /// begun.
     pub(crate) fn set_collecting(&self, is_collecting: bool) {
         *self.touched.lock() = is_collecting.then(HashSet::new);
     }

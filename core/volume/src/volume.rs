@@ -1,4 +1,7 @@
 //! The public types that describe volumes, their leases and their snapshots.
+//!
+//! A *lease* is the exclusive right of one node, its *holder*, to write a volume. The *front end* is the code that
+//! mounts volumes for containers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,13 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::name::VolumeName;
 
-/// The smallest volume. ext4 with a journal needs about half of it.
+/// The minimum size of a volume in bytes. ext4 with a journal needs about half of this size.
 pub const SIZE_MIN: u64 = 16 << 20;
 
-/// The largest volume. Garbage collection needs 33 MiB of memory for that much data.
+/// The maximum size of a volume in bytes. Garbage collection needs 33 MiB of memory for that much data.
 pub const SIZE_MAX: u64 = 1 << 40;
 
-/// The limit for all options and labels of a volume together. All records are kept in memory.
+/// The size limit in bytes for all options and labels of a volume together. They are limited because they are kept in
+/// memory.
 pub const LABEL_BYTES_MAX: usize = 8 << 10;
 
 /// Which hosts may use a volume at the same time. Only one writes its blocks in either case.
@@ -63,7 +67,7 @@ pub struct NewVolume {
     /// Its name.
     pub name: VolumeName,
     /// Its size in bytes, from [`SIZE_MIN`] to [`SIZE_MAX`]; it is rounded up to whole MiB. With `from`, the volume is
-    /// at least as large as the snapshot, and 0 means that size.
+    /// at least as large as the snapshot, and 0 means the size of the snapshot.
     pub size: u64,
     /// Its access class.
     pub access: AccessClass,
@@ -71,7 +75,7 @@ pub struct NewVolume {
     pub options: BTreeMap<String, String>,
     /// Labels of the user. They are stored, and not interpreted.
     pub labels: BTreeMap<String, String>,
-    /// Makes it a clone of this snapshot. Otherwise it reads as zeros.
+    /// The snapshot to clone. Without a snapshot, the new volume reads as zeros.
     pub from: Option<SnapshotName>,
 }
 
@@ -98,7 +102,7 @@ pub struct Volume {
     pub holder: Option<Holder>,
 }
 
-/// Names a snapshot in the registry. It need not be in the repository of a volume.
+/// Names a snapshot in the registry. The snapshot may be in any repository, not only in that of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotName {
     /// The repository.
@@ -123,7 +127,7 @@ pub struct Snapshot {
     pub name: SnapshotName,
     /// The digest of its manifest.
     pub digest: Digest,
-    /// The volume that it was made of.
+    /// The volume from which the snapshot was taken.
     pub volume: VolumeName,
     /// The size of that volume in bytes.
     pub size: u64,

@@ -1,8 +1,10 @@
-//! Accounts, settings, keys and jobs that all members share (ADR 15).
+//! Accounts, settings, keys and jobs that all members of a swarm share (ADR 15).
 //!
-//! Each item is a row in the ledger, the node's metadata store, and has a merge record with its versions. `store` keeps
-//! both, `exchange` spreads and repairs the records, and `freshness` says whether requests must wait for a repair.
-//! `ledger` passes the writes of the rest of the node through all three.
+//! Each item is a row in the ledger, the node's metadata store, and has a merge record with the item's versions.
+//! Members compare checksums of their records, and *repair* a difference by fetching records from each other.
+//!
+//! The module `store` keeps the rows and records, `exchange` spreads and repairs the records, and `freshness` says
+//! whether requests must wait for a repair. The module `ledger` passes the node's writes through those three modules.
 
 pub(crate) mod exchange;
 pub(crate) mod freshness;
@@ -46,21 +48,23 @@ pub struct Announced {
 pub struct SharedAccounts {
     /// The rows, with their merge records.
     pub store: Arc<Store>,
-    /// Whether requests must wait for a comparison.
+    /// Whether requests must wait until this node has compared its records with those of a member.
     pub freshness: Freshness,
     /// Wakes the task that keeps the rows current.
     pub wake: Notify,
-    /// Read-locked while a change is sent to the members, so that a reconnect caused by the change can wait for the
-    /// send.
+    /// Read-locked while a change is sent to the members, so that a reconnect can wait until the change is sent. The
+    /// change itself may cause that reconnect.
     pub spreading: RwLock<()>,
     is_unconfirmed: AtomicBool,
     /// Notified whenever a waiting request may be answered or refused.
     changed: Arc<Notify>,
+    /// The members whose checksum differs, and that are queued for repair.
     differing: Mutex<BTreeSet<NodeId>>,
     runtime: Runtime,
     access: Arc<Access>,
+    /// Whether the node runs in the agent role, in which it never shares accounts.
     is_agent: bool,
-    /// `None` outside a swarm.
+    /// What this node last announced to the members; `None` outside a swarm.
     announced: Mutex<Option<Announced>>,
     peers: Mutex<Weak<Peers>>,
 }

@@ -1,7 +1,7 @@
 //! The accounts, settings, keys and jobs that the members of a swarm share (ADR 15).
 //!
-//! [`SharedAccounts`] stores this state and wraps the ledger, the node's metadata store. An [`Exchange`] sends changes
-//! to other members and repairs differences.
+//! [`SharedAccounts`] stores this state, and wraps the ledger (the node's metadata store). An [`Exchange`] sends
+//! changes to other members and repairs differences.
 
 mod accounts;
 

@@ -1,4 +1,5 @@
-//! The blobs of the ledger that this member has not copied yet.
+//! Tracks the blobs that this member of a cluster has not copied yet. The ledger, the cluster's replicated metadata,
+//! lists the blobs that every member needs.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -6,14 +7,15 @@ use std::time::Duration;
 use dockless_meta::View;
 use parking_lot::Mutex;
 
-/// The progress of copying blobs. `copies.rs` writes it; surveys, problems and readiness read it.
+/// The progress of copying blobs. The task in `copies.rs` updates it. Status reports and the readiness check read it.
 #[derive(Default)]
 pub(crate) struct Backlog {
     /// The number of blobs left to copy.
     pub(crate) missing: AtomicU64,
-    /// The number of the last entry whose blobs are counted in `missing`.
+    /// The index of the last ledger entry whose blobs are counted in `missing`.
     pub(crate) compared: AtomicU64,
-    /// Since when every round of copying has failed for at least one blob of an image.
+    /// The time since which every round of copying has failed for at least one blob of an image; `None` if the last
+    /// round had no such failure.
     pub(crate) lacks_layers_since: Mutex<Option<Duration>>,
 }
 

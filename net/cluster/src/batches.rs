@@ -1,7 +1,8 @@
 //! Merges concurrent requests to one node into one message.
 //!
-//! A request is sent at once if no message to its node is in flight, and otherwise with the next message. So an answer
-//! is never older than its request, and a caller that gives up does not close the connection.
+//! A request is sent at once if no message to its node is in flight, and otherwise with the next message. A request
+//! never joins a message that is already in flight, so an answer is never older than its request. A separate task sends
+//! the messages, so a caller that gives up does not close the connection.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -12,10 +13,10 @@ use dockless_runtime::{BoxFuture, Runtime};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// The most requests in one message.
+/// The maximum number of requests in one message.
 const BATCH_MAX: usize = 256;
 
-/// The waiting requests of each key whose sender task is running.
+/// The waiting requests, by key. A key has an entry only while its sender task is running.
 type Queues<K, Q, A> = Mutex<HashMap<K, Vec<(Q, oneshot::Sender<A>)>>>;
 
 /// Batches requests `Q` with answers `A`. Requests with the same key `K` can share a message.
@@ -39,8 +40,10 @@ impl<K, Q, A> Default for Batches<K, Q, A> {
 }
 
 impl<K: Copy + Eq + Hash + Send + 'static, Q: Send + 'static, A: Send + 'static> Batches<K, Q, A> {
-    /// Queues a request and returns its answer; `None` if there is none. `send` must return the answers in the order of
-    /// the batch, within a limited time, and must be equivalent for all requests with this key.
+    /// Queues a request and returns its answer; `None` if no answer arrives.
+    ///
+    /// `send` must return the answers in the order of the batch, and within a limited time. All callers with the same
+    /// key must pass an equivalent `send`, because the first caller's `send` also sends the requests of the others.
     pub(crate) async fn ask(
         &self,
         runtime: &Runtime,

@@ -1,5 +1,8 @@
 //! Creates, joins and leaves a cluster, and reports this node's state in it. On joining, the cluster's replicated
 //! ledger (the registry's metadata) replaces the node's own ledger.
+//!
+//! The members replicate the ledger with Raft; "the raft" is this node's Raft instance. The *tables* are the ledger's
+//! database on disk. A *guest* is a node that pulls from the cluster without being a member.
 
 mod registry;
 
@@ -47,7 +50,8 @@ const FOUNDED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a node may take to join, or to make further progress, before the caller gets `ClusterError::Waiting`.
 const JOINED_WITHIN: Duration = Duration::from_secs(50);
 
-/// How long a leader may take to write the snapshot for a joining node, which sees no progress meanwhile.
+/// How long a leader may take to write the snapshot for a joining node. The joining node sees no progress during that
+/// time.
 const STATE_WRITTEN_WITHIN: Duration = Duration::from_secs(600);
 
 /// How long another node may take to answer.
@@ -59,17 +63,18 @@ const PROBE_MAX: Duration = Duration::from_secs(10);
 /// How long this node may take to learn of a committed removal.
 const REMOVAL_SEEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long a node that starts waits for a member.
+/// How long a starting node waits for a member to become reachable.
 const REACHABLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// The retry interval of a node that is not a member yet, and the polling interval while its ledger opens.
+/// The retry interval of a node that is not a member yet.
 const ASK_EVERY: Duration = Duration::from_secs(1);
+/// The polling interval while the node's ledger opens.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The fewest digits of an id that name a node.
+/// The minimum length of an id prefix that identifies a node.
 const ID_PREFIX_MIN: usize = 4;
 
-/// Why a node is in no cluster.
+/// Why an operation on the cluster failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
     /// The node is in a cluster already.
@@ -170,11 +175,12 @@ enum Role {
 pub struct Cluster {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
-    /// The policy of `settings`, until the configuration is reloaded.
+    /// The current policy. It starts as the policy of `settings`, and changes when the configuration is reloaded.
     pub(crate) policy: RwLock<Policy>,
     tables: dockless_meta::Settings,
-    /// The directories of the ledger and of the raft.
+    /// The directory of the ledger.
     ledger_directory: PathBuf,
+    /// The directory of the raft.
     directory: PathBuf,
     ledger: OnceLock<Arc<NodeLedger>>,
     content: Arc<OnceLock<Content>>,
@@ -200,7 +206,7 @@ impl Cluster {
     /// `directory` is the raft's directory. The caller makes sure that no other process uses the directories.
     ///
     /// # Errors
-    /// [`ClusterError`]. It is no error if no other node answers.
+    /// [`ClusterError`]. It is not an error if no other node answers.
     pub fn open(
         runtime: Runtime,
         settings: Settings,
@@ -271,8 +277,8 @@ impl Cluster {
         Ok(member)
     }
 
-    /// Calls `callback` with the key for login tokens that all members share, now and whenever it changes; with `None`
-    /// when the node leaves its cluster. A second call has no effect.
+    /// Calls `callback` with the members' shared key for login tokens, now and whenever that key changes. The callback
+    /// gets `None` when the node leaves its cluster. A second call has no effect.
     pub fn on_login_key(&self, callback: impl Fn(Option<[u8; 32]>) + Send + Sync + 'static) {
         let _ = self.on_login_key.set(Box::new(callback));
         if let Some(member) = self.member() {
@@ -301,7 +307,7 @@ impl Cluster {
     /// Sets the volume engine of this node. While the node is in a cluster, the engine has the cluster's volumes.
     ///
     /// # Errors
-    /// If their files cannot be used.
+    /// If the files of the volumes cannot be used.
     pub fn attach_volumes(&self, engine: Arc<Engine>) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             let _guard = self.changing.lock().await;
@@ -309,7 +315,8 @@ impl Cluster {
             let engine = self.volumes.get_or_init(|| engine).clone();
             match self.member() {
                 Some(member) => Ok(member.volume_raft.attach_volumes(engine).await?),
-                // The node may have been removed from its cluster since the volumes were opened.
+                // Make the engine leave, because the node may have been removed from its cluster since the volumes were
+                // opened.
                 None => Ok(engine.leave().await.map_err(io::Error::other)?),
             }
         })
@@ -366,7 +373,8 @@ impl Cluster {
         let _ = self.guests.set(queue);
     }
 
-    /// Begins a cluster with this node, which keeps its data, as the first member. Called again, it returns the same token.
+    /// Creates a cluster with this node as its first member. The node keeps its data. A second call returns the same
+    /// token.
     ///
     /// # Errors
     /// [`ClusterError`]; the node then goes on alone.
@@ -389,8 +397,8 @@ impl Cluster {
         self.token()
     }
 
-    /// Joins the cluster of a token. Only an empty node can. A member that has lost touch with its cluster takes the addresses
-    /// and the secret from the token.
+    /// Joins the cluster of a token. Only an empty node can join. A member that has lost touch with its cluster takes
+    /// the addresses and the secret from the token.
     ///
     /// # Errors
     /// [`ClusterError`]; the node then goes on alone, except after [`ClusterError::Waiting`].
@@ -438,6 +446,7 @@ impl Cluster {
             }
             let member = self.member().ok_or(ClusterError::Alone)?;
             let clock = &self.runtime.clock;
+            // `join` has already waited for `JOINED_WITHIN`, so that time counts as time without progress.
             let mut last_progress = clock.monotonic().saturating_sub(JOINED_WITHIN);
             let mut applied = 0;
             while !member.wait_until(ASK_EVERY, || has_joined(&member)).await {
@@ -494,7 +503,8 @@ impl Cluster {
             };
             let leader = member.leader();
             let mut answer = member.changes.remove(id, force).await;
-            // A leader that is removed hands over first, and may stop before it has answered.
+            // Retry once if the leader may have changed: a leader that is being removed hands over its leadership
+            // first, and may stop before it has answered.
             if answer.is_err() {
                 let may_have_handed_over =
                     member.leader() != leader || leader.is_none_or(|leader| leader.node_id == id);
@@ -510,18 +520,19 @@ impl Cluster {
         })
     }
 
-    /// Whether this node was removed from a cluster, and has joined none since. The agents of that cluster may still
-    /// send it requests.
+    /// Whether this node was removed from a cluster, and has joined none since. The agents of that cluster (nodes that
+    /// pull from it for one machine) may still send requests to this node.
     pub fn was_removed(&self) -> bool {
         self.is_removed() || (!self.is_joined() && self.has_left.load(Ordering::SeqCst))
     }
 
-    /// Whether the cluster has committed the removal of this node, and its configuration lets it be a registry of its own.
+    /// Whether the cluster has committed the removal of this node, and the node may continue as a single registry
+    /// because its configuration has no cluster token.
     fn may_go_alone(&self, member: &Member) -> bool {
         member.exclusion() == Some(Exclusion::Removed) && self.settings.token.is_none()
     }
 
-    /// Turns a removed member into a single node that keeps its data. No effect on any other node.
+    /// Turns a removed member into a single node that keeps its data. Does nothing if this node is not such a member.
     async fn go_on_alone(self: &Arc<Self>) -> Result<(), ClusterError> {
         let _guard = self.changing.lock().await;
         let Some(member) = self.member().filter(|member| self.may_go_alone(member)) else { return Ok(()) };
@@ -550,7 +561,8 @@ impl Cluster {
         let directory = self.directory.clone();
         let tables = self.ledger_directory.clone();
         let forget = move || {
-            // The journal and the snapshots end where the node joined the cluster. The tables have all their changes.
+            // Delete the journal and the snapshots, because they end where the node joined the cluster. The tables
+            // already contain every change that is recorded in them.
             remove_tree(&*runtime.disk, &tables.join("journal"))?;
             remove_tree(&*runtime.disk, &tables.join("snapshots"))?;
             runtime.disk.sync_dir(&tables)?;
@@ -563,7 +575,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Joins as [`Cluster::join`] does, and waits for a minute at most until a member answers.
+    /// Joins as [`Cluster::join`] does, but retries for up to a minute until a member answers.
     ///
     /// # Errors
     /// As [`Cluster::join`].
@@ -583,7 +595,7 @@ impl Cluster {
         })
     }
 
-    /// Connections under an identity that is not that of a running member.
+    /// Creates the connections to other nodes for an identity that does not belong to a running member.
     pub(crate) fn peers_for(&self, identity: &Identity) -> Result<Arc<Peers>, ClusterError> {
         let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
         let dial = SecureDial { network: self.runtime.network.clone(), channel };
@@ -604,6 +616,7 @@ impl Cluster {
         };
         check_may_enter(&self.ledger().view()?, Role::Joiner)?;
         let probe = Request::Probe { node: self.node(identity), versions: Versions::OWN };
+        // Skip the probe, in which the member dials this node, if the member's release is too old to understand it.
         if seen.versions().messages < probe.version() {
             return Ok(());
         }
@@ -664,7 +677,7 @@ impl Cluster {
                 Role::Joiner => new_replica.clear()?,
                 Role::Founder => {
                     let index = new_replica.view().index();
-                    // As if this node had led from the beginning.
+                    // Record the existing data as if this node had been the leader from the beginning.
                     let position = Position { term: 1, leader: new_identity.id, index };
                     let members = Members::only(new_identity.id, node);
                     let applied = Some(position);
@@ -687,6 +700,7 @@ impl Cluster {
         Ok(member)
     }
 
+    /// Stops the running member, and withdraws the shared login key.
     async fn leave_member(&self, member: &Member) {
         *self.member.write() = None;
         if let Some(callback) = self.on_login_key.get() {
@@ -803,7 +817,8 @@ impl Cluster {
                     connected: seen.is_some(),
                     role: role.to_owned(),
                     applied: seen.map(|seen| seen.applied),
-                    // Report at least 1 for a node that is behind: it cannot count the blobs of entries that it lacks.
+                    // Report at least 1 for a node that is behind, because it cannot count the blobs of log entries
+                    // that it lacks.
                     missing_blobs: seen.map(|seen| {
                         let is_behind = seen.applied < applied || seen.volumes_applied < volumes_applied;
                         if is_behind { seen.missing.max(1) } else { seen.missing }
@@ -858,6 +873,7 @@ pub(crate) fn bind(
 
 /// Whether a node follows its cluster as a voter.
 fn has_joined(member: &Member) -> bool {
+    // `voters` is a list of voter sets. It has two sets while the membership changes (joint consensus).
     let is_settled = |members: Members| members.voters.len() == 1 && members.is_voter(member.id);
     member.check().is_ok() && member.applied_members().is_some_and(is_settled)
 }

@@ -1,5 +1,8 @@
-//! A page (one GiB of a volume) while it is compacted. Decides which chunks are rewritten and which packs are emptied,
-//! without I/O. `page` explains chunks, patches and packs.
+//! A `Draft` is a *page* (the map of one GiB of a volume) while a log of writes is compacted into it. The draft decides
+//! which chunks are rewritten and which packs are emptied, and does no I/O.
+//!
+//! A *chunk* is the file of one MiB. Sparse changes of a chunk are *patches*, whose blocks are stored in *pack* files.
+//! A block in a pack is *live* while a patch refers to it, and *dead* afterwards.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,16 +15,17 @@ use crate::page::{PAGE_BLOCKS, Page, Patch, SizedFile, ZEROS};
 /// number would save writes, and take more space.
 const REWRITE_FROM: u32 = CHUNK_BLOCKS / 2;
 
-/// Fewer new blocks than this do not pay for a file and a sync of their own.
+/// The minimum number of new blocks that justifies a file and a sync of their own.
 const OWN_FILE_FROM: u32 = CHUNK_BLOCKS / 8;
 
-/// The packs of a page may have twice the blocks that are in use, and this many more.
+/// The packs of a page may have as many dead blocks as live blocks, plus this many.
 const DEAD_BLOCKS_SLACK: u32 = 16;
 
 /// A page may have one pack for every `BLOCKS_PER_PACK` blocks in use, plus `BLOCKS_PER_PACK` more packs.
 const BLOCKS_PER_PACK: u32 = 64;
 
-/// From this many packs on, they are combined whatever the allowance, so that the page fits into its file.
+/// When a page has this many packs, they are combined even beyond the step's `Allowance`, so that the page fits into
+/// its file.
 const PACKS_MAX: usize = 8_192;
 
 /// How changes are stored.
@@ -29,13 +33,13 @@ const PACKS_MAX: usize = 8_192;
 pub(crate) enum Policy {
     /// Changes are stored as patches until rewriting their chunk is worthwhile.
     Patch,
-    /// Patched chunks are rewritten: the disk is nearly full, and patches take space beside the blocks that they hide.
+    /// Patched chunks are rewritten: the disk is nearly full, and both a patch and the blocks that it hides take space.
     SaveSpace,
     /// Every changed chunk is rewritten, because a member of the cluster cannot read patches.
     WholeChunks,
 }
 
-/// The blocks that one step may write beyond those of the log.
+/// The number of blocks that one compaction step may write in addition to the blocks of the log.
 pub(super) struct Allowance {
     pub(super) blocks: u64,
     /// Whether work was left for a later step.
@@ -57,14 +61,14 @@ impl Allowance {
 /// Where a block is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slot {
-    /// In its chunk, or zero if there is none.
+    /// The block is in its chunk. If there is no chunk, the block is zero.
     Unchanged,
     Zero,
     Packed {
         pack: u16,
         position: u8,
     },
-    /// Still needs a file: it is in the log, or in a pack that is being emptied.
+    /// The block still needs a file: it is in the log, or in a pack that is being emptied.
     Unpacked,
 }
 
@@ -73,12 +77,12 @@ pub(super) struct Draft {
     page_start: u32,
     chunks: BTreeMap<u16, SizedFile>,
     packs: Vec<SizedFile>,
-    /// The blocks of the chunks that have patches or changes.
+    /// One slot per block for each chunk that has patches or changes. The key is the chunk's position in the page.
     changed: BTreeMap<u16, Vec<Slot>>,
 }
 
 impl Draft {
-    /// The page `number` with the changes that the log has for it.
+    /// Creates the draft of page `number`, and applies `newer`, the log's changes to that page.
     pub(super) fn new(number: u32, page: &Page, newer: &[Extent]) -> Self {
         let page_start = number * PAGE_BLOCKS;
         let chunks = page.chunks.clone();
@@ -99,6 +103,7 @@ impl Draft {
             while next < end {
                 let position = Page::position(next / CHUNK_BLOCKS);
                 let part = next..end.min((next + 1).next_multiple_of(CHUNK_BLOCKS));
+                // An extent without data is a run of zeros, which needs a patch only if it hides a chunk.
                 let slot = match extent.data {
                     Some(_) => Slot::Unpacked,
                     None if draft.chunks.contains_key(&position) => Slot::Zero,
@@ -113,14 +118,14 @@ impl Draft {
         draft
     }
 
-    /// The slots of blocks of the page that lie within one chunk.
+    /// The slots of `blocks`, which are counted from the start of the page and must lie within one chunk.
     fn slots(&mut self, blocks: &Range<u32>) -> &mut [Slot] {
         let chunk = self.changed.entry(Page::position(blocks.start / CHUNK_BLOCKS));
         let slots = chunk.or_insert_with(|| vec![Slot::Unchanged; CHUNK_BLOCKS as usize]);
         &mut slots[(blocks.start % CHUNK_BLOCKS) as usize..][..blocks.len()]
     }
 
-    /// The slots of all changed chunks, each with its block in the page.
+    /// The slots of all changed chunks, each with its block number within the page.
     fn all_slots(&self) -> impl Iterator<Item = (u32, Slot)> + '_ {
         let chunks = self.changed.iter();
         chunks
@@ -167,7 +172,8 @@ impl Draft {
         self.chunks.extend(file.map(|file| (position, file)));
     }
 
-    /// The packs whose blocks should move into new ones, because they are mostly dead or too many.
+    /// Chooses the packs whose live blocks should move into new packs, because the page has too many dead blocks or too
+    /// many packs.
     pub(super) fn packs_to_empty(&self, allowance: &mut Allowance) -> Vec<(u16, SizedFile)> {
         let mut live = vec![0; self.packs.len()];
         for (_, slot) in self.all_slots() {
@@ -176,7 +182,7 @@ impl Draft {
             }
         }
         let all_live: u32 = live.iter().sum();
-        // The packs in use, those with the fewest live blocks first.
+        // Sort the packs that are in use by their number of live blocks, fewest first.
         let packs = live.into_iter().zip((0..).zip(self.packs.iter().copied()));
         let mut packs: Vec<(u32, (u16, SizedFile))> = packs.filter(|(live, _)| *live > 0).collect();
         packs.sort_unstable();
@@ -184,7 +190,7 @@ impl Draft {
         let mut dead: u32 = packs.iter().map(|(live, (_, file))| dead_in(*live, file)).sum();
         let count = packs.len();
         let limit = (all_live / BLOCKS_PER_PACK + BLOCKS_PER_PACK) as usize;
-        // Go down to half of the limit, so that the next small pack does not exceed it again.
+        // Go down to half of the limit, so that the next small pack does not exceed the limit again.
         let surplus = if count > limit { count - limit / 2 } else { 0 };
         let mut chosen = Vec::new();
         for (live, (pack, file)) in packs {

@@ -1,4 +1,8 @@
 //! The background task of an open volume: it watches and renews the lease, and compacts the log of writes.
+//!
+//! A *lease* is the right of one node to write a volume. Compaction turns the log into a new *base*, which the
+//! *catalog* (the list of all volumes) records. It stores sparse changes as *patches* over the old chunk files, and
+//! later steps *merge* the patches into the chunks, page by page. A *page* covers one GiB of the volume.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,11 +23,12 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A log that has not grown for this long is compacted.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// A log that zeroes this many bytes is compacted after `ZEROED_CHECKS` more checks, so that their space is freed.
+/// A log that zeroes this many bytes of the volume is compacted early, so that their space is freed.
 const ZEROED_BYTES: u64 = 8 << 20;
+/// The number of checks by which that early compaction is delayed.
 const ZEROED_CHECKS: u32 = 3;
 
-/// Each new attempt after a failed compaction begins a new log segment, until the log has this many.
+/// Each new attempt after a failed compaction begins a new log segment, until the log has this many segments.
 const SEGMENTS_MAX: usize = 8;
 
 /// The pause after a failed compaction, unless the cause was an unavailable cluster.
@@ -51,8 +56,8 @@ impl OpenVolume {
         self.lease_lost()
     }
 
-    /// Renews the lease when another node challenges it, and hands a lease that predates the cluster over to the
-    /// cluster.
+    /// Renews the lease when another node challenges it, that is, asks for the lease. If the lease is older than the
+    /// cluster, the renewal also hands it over to the cluster.
     async fn keep_renewing(&self) -> Error {
         let mut state = self.storage.state.subscribe();
         loop {
@@ -76,6 +81,7 @@ impl OpenVolume {
         }
     }
 
+    /// Whether synced writes may be only in this node's log, because they were made without a cluster.
     fn is_local(&self) -> bool {
         let state = self.storage.state.borrow();
         let lease = state.catalog().leased(&self.fence).and_then(|entry| entry.lease.as_ref());
@@ -129,7 +135,8 @@ impl OpenVolume {
             let is_released = self.lifecycle.borrow().is_released;
             let is_wanted = progress.borrow_and_update().wanted > base_sequence;
             let must_finish = is_released || frozen.is_some();
-            // A log that is merely long waits for the merges, or patches would pile up under constant writes.
+            // An urgent compaction runs before pending merges. A log that has reached `compact_bytes` does not make it
+            // urgent, because patches would then pile up under constant writes.
             let is_urgent =
                 must_finish || (is_wanted && log.backlog().bytes < self.storage.settings.compact_bytes);
             let is_due = is_wanted
@@ -137,7 +144,7 @@ impl OpenVolume {
                 || zeroed_checks > ZEROED_CHECKS
                 || clock.monotonic() >= grew_at + IDLE;
 
-            // Do the first that applies: adopt a newer base, merge patches, compact, close the lease, or wait.
+            // Take the first action that applies: adopt a newer base, merge patches, compact, close the lease, or wait.
             let done = match self.adopt().await {
                 Ok(true) => Ok(()),
                 Ok(false) if !unmerged.is_empty() && !is_urgent => {
@@ -179,7 +186,8 @@ impl OpenVolume {
         }
     }
 
-    /// Compacts the log into a new base of the catalog. `frozen` keeps the work of a failed attempt.
+    /// Compacts the log into a new base of the catalog. After a failed attempt, `frozen` keeps the last sequence number
+    /// and the index of the records that the attempt covered.
     async fn compact(
         &self,
         frozen: &mut Option<(u64, Extents)>,
@@ -201,15 +209,16 @@ impl OpenVolume {
         Ok(())
     }
 
-    /// Merges some patches of these pages into their chunks. Returns the pages that are left.
+    /// Merges some patches of these pages into their chunks. Returns the pages that need another step.
     async fn merge(&self, pages: BTreeSet<u32>) -> Result<BTreeSet<u32>, Error> {
-        // Free the files that the last step has replaced, so that the space of the steps does not add up.
+        // Free the files that the last step has replaced, so that replaced files do not pile up from step to step.
         self.storage.collect().await?;
         let old = self.parts()?.base;
         self.step(&old.lease.base, old.lease.base.sequence, &Extents::default(), pages).await
     }
 
-    /// Replaces the pinned base `old` by one that ends at `sequence`. Returns the pages that need another step.
+    /// Replaces the base `old`, which the caller has pinned, by a base that has the records up to `sequence`. Returns
+    /// the pages that need another step.
     async fn step(
         &self,
         old: &Base,
@@ -256,7 +265,7 @@ impl OpenVolume {
         let directory = storage.logs().join(new.lease.directory());
         let sequence = new.lease.base.sequence;
         let lease = new.lease.clone();
-        // The log has the lock of the directory, so it must stay open until the file is written.
+        // Keep the log open until the lease file is written, because the log holds the lock of the directory.
         let locked = log.clone();
         let write = move || lease.write(&*disk, &directory).map(|()| drop(locked));
         storage.runtime.blocking("volumes-adopt", write).await??;

@@ -1,5 +1,8 @@
-//! Allocates disk space for an open volume. A volume that may no longer grow can still be overwritten, so that its user
-//! can empty it.
+//! Allocates disk space for an open volume. When the disk is too full for a volume to grow, the volume can still be
+//! overwritten, so that its user can delete files.
+//!
+//! Writes go to a log first. Compaction later copies them into *chunks*, files of one MiB each, so a write needs its
+//! space twice.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,8 +17,10 @@ use crate::chunk::{CHUNK_BLOCKS, PAGE_CHUNKS};
 use crate::error::Error;
 use crate::log::Log;
 
-/// A volume that is opened on a full disk may grow by the remaining space divided by this number, because its file
-/// system has to replay its journal. Each further mount then still finds room.
+/// A volume that is opened on a full disk gets a *grace*: it may grow by the remaining space divided by this number.
+///
+/// The file system needs that space to replay its journal. The grace is only a share, so that later mounts still find
+/// room.
 const GRACE_SHARE: u64 = 8;
 
 pub(super) struct LogSpace {
@@ -51,6 +56,7 @@ impl OpenVolume {
             Err(refusal) => refusal,
         };
         // An overwrite needs no grace. A write that grows the volume must fit into the grace.
+        // `bytes` counts the write twice, but the volume grows by it only once.
         let take_grace = |grace: u64| grace.checked_sub(bytes / 2);
         let is_overwrite = self.has_chunks_of(blocks).await?;
         if !is_overwrite
@@ -68,7 +74,8 @@ impl OpenVolume {
         compaction.resize(backlog);
     }
 
-    /// Whether scattered writes have changed so many chunks that their compaction must not wait for more.
+    /// Whether scattered writes have changed so many chunks that the log must be compacted now, while the disk still
+    /// has room for the new chunks.
     pub(super) async fn is_short_of_room(&self, log: &Arc<Log>) -> bool {
         let budget = self.storage.runtime.budget.clone();
         let log = log.clone();

@@ -1,6 +1,9 @@
 //! Spreads changed merge records to other members by gossip, and repairs differences that checksums reveal.
 //!
-//! A notice pushes changed records to a member. A page is one batch of the records that a member fetches in a repair.
+//! A *merge record* has the versions of one account, setting, key or job that the members of a swarm share. A *notice*
+//! pushes changed records to a member. A *page* is one batch of the records that a member fetches in a repair. Records
+//! are hashed into *buckets* by key, and each bucket has a checksum. A node *distrusts* its records if they may contain
+//! changes from a machine that was excluded from the swarm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,15 +30,16 @@ const PAGE_PATH: &str = "/peer/v1/accounts/page";
 /// The time limit for a member to store a change.
 const NOTICED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The time limit for a page of records, and for a member that fetches a change which is too large for a notice.
+/// The time limit for a page of records, and for the response to a notice that makes the receiver fetch the change.
 const PAGE_WITHIN: Duration = Duration::from_secs(20);
 
-/// How long a change waits for the members that `swarm.acknowledge` requires, and the pause between two attempts.
+/// How long a change waits for the members that `swarm.acknowledge` requires.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(10);
+/// The pause between two attempts to reach those members.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// The number of members to which a change is forwarded. A member that 48 others could notify misses one change in a
-/// million, and only until its next heartbeat.
+/// The number of members to which a change is forwarded. If 48 members could notify a given member, that member misses
+/// one change in a million. Its next heartbeat then reveals the difference.
 const FANOUT: usize = 12;
 
 /// Maximum number of members that a notice lists as already notified.
@@ -44,14 +48,16 @@ const TOLD_MAX: usize = 256;
 /// Maximum number of members to which a leaving node tries to hand its records.
 const HANDED_TO_MAX: usize = 3;
 
-/// The size of a notice with records: below the 1 MiB that members read of a request.
+/// The maximum size of a notice with records. Members read at most 1 MiB of a request.
 const NOTICE_BYTES_MAX: usize = 900 << 10;
 
-/// A page ends with this many records, which fit into one command with their rows, or after this size.
+/// The maximum number of records in a page. This many records and their rows fit into one command of the ledger, the
+/// node's metadata store.
 const PAGE_RECORDS: usize = 400;
+/// A page ends once it exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// The number of discarded records that the log names.
+/// The maximum number of discarded records that are named in the log.
 const LOGGED_MAX: usize = 100;
 
 /// The body of `POST /peer/v1/accounts/notice`. A notice without records only compares the checksums, unless
@@ -71,7 +77,7 @@ struct Notice {
     sources: Sources,
 }
 
-/// The response to a [`Notice`] whose records are durable.
+/// The response to a [`Notice`], sent once the receiver has stored the records durably.
 #[derive(Serialize, Deserialize)]
 struct Receipt {
     checksum: u64,
@@ -82,11 +88,13 @@ struct Receipt {
     has_unstored: bool,
 }
 
-/// The body of `POST /peer/v1/accounts/page`: asks for the records in the buckets that differ, or for all.
+/// The body of `POST /peer/v1/accounts/page`: asks for the records in the buckets that differ.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct PageRequest {
+    /// The sender's checksum of each bucket. An empty list asks for all records.
     buckets: Vec<u64>,
+    /// The page begins after this key.
     after: String,
 }
 
@@ -94,6 +102,7 @@ struct PageRequest {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Page {
     pub(crate) records: BTreeMap<String, VersionedRow>,
+    /// The `after` of the next page; `None` on the last page.
     next: Option<String>,
     pub(crate) is_current: bool,
     #[serde(default)]
@@ -123,16 +132,18 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Sends changed records to all connected members that share them. Returns the storage members that have stored them.
+    /// Sends changed records to all connected members that share the accounts. Returns the storage members (members
+    /// that are not mere caches) that have stored the records.
     pub(crate) async fn announce(&self, keys: &BTreeSet<String>) -> BTreeSet<NodeId> {
         self.spread(keys, Vec::new(), usize::MAX, NOTICED_WITHIN).await
     }
 
-    /// Announces a change until as many members have it as a push needs.
+    /// Announces a change until enough members have stored it: as many as must store a pushed image.
     pub(crate) async fn acknowledge(&self, keys: &BTreeSet<String>) -> Result<(), LedgerError> {
         let clock = &self.peers.runtime.clock;
         let required = self.peers.sharing.settings.required_copies();
         let until = clock.monotonic() + ACKNOWLEDGED_WITHIN;
+        // This node counts as one copy, unless it is a cache.
         let own = usize::from(!self.peers.is_cache());
         let mut holders = BTreeSet::new();
         loop {
@@ -167,6 +178,8 @@ impl Exchange {
         passed
     }
 
+    /// Sends the records with these keys to at most `fanout` members that are not in `told`. Returns the storage
+    /// members that have stored the records.
     async fn spread(
         &self,
         keys: &BTreeSet<String>,
@@ -183,6 +196,7 @@ impl Exchange {
             return BTreeSet::new();
         }
         // Shuffle the targets by a random multiplier, so that `truncate` picks a random subset.
+        // `new_writer` serves only as a source of a random number here.
         let salt = self.accounts.store.new_writer();
         targets.sort_by_key(|(node, _)| id_prefix(node).wrapping_mul(salt | 1));
         targets.truncate(fanout);
@@ -210,6 +224,7 @@ impl Exchange {
                     _ => {}
                 }
             });
+            // Do not wait for a member that has not been heard from since a timeout.
             if !silent.contains(&node) {
                 waiting.push(stored);
             }
@@ -240,7 +255,7 @@ impl Exchange {
         Some((serde_json::to_vec(&notice).ok()?.into(), PAGE_WITHIN))
     }
 
-    /// Makes a member fetch all that it lacks from this node.
+    /// Makes a member fetch from this node all records that the member lacks.
     pub async fn hand_to(&self, node: &NodeId) -> Result<(), PeerError> {
         let notice = Notice {
             is_too_large: true,
@@ -281,6 +296,7 @@ impl Exchange {
             client.ask_over_libp2p(node, notice, NOTICED_WITHIN).await
         };
         let receipt: Receipt = answer.and_then(parsed).map_err(ExchangeError::Unreachable)?;
+        // `read` returns `None` if this node has changes that it could not store.
         let is_saved = self.accounts.store.read(|_| ()).await.is_some();
         let is_equal = Some(receipt.checksum) == self.accounts.store.checksum();
         let fetched = if is_equal { Ok(BTreeSet::new()) } else { self.fetch(node).await };
@@ -344,7 +360,8 @@ impl Exchange {
     pub async fn begin_again(&self, members: &[Member]) -> bool {
         let mut trusted = None;
         for member in members.iter().filter(|member| member.is_ready()) {
-            // Skip a member without token keys: it has just joined, and has no records yet.
+            // Skip a member without token keys (the keys that sign login tokens): it has just joined, and has no
+            // records yet.
             trusted = self.table_of(&member.node).await.ok().filter(|table| !table.token_keys().is_empty());
             if trusted.is_some() {
                 break;

@@ -1,4 +1,5 @@
-//! Whether a member may have missed changes of accounts, so that requests must wait until it has caught up.
+//! Tracks whether this member of a swarm may have missed changes of the shared accounts. If so, requests must wait
+//! until the member has caught up.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -7,10 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use dockless_runtime::Clock;
 use tokio::sync::Notify;
 
-/// A process that has not run for this long was suspended. A writer waits as long for a silent member.
+/// A process that has not run for this long counts as suspended. A member that sends a change waits equally long for an
+/// answer, so a suspended process may have missed changes.
 const SUSPENDED_AFTER_MS: u64 = 2_000;
 
-/// A member that has not compared checksums with any other member for this long has missed a heartbeat.
+/// A member that has not compared the checksums of its accounts with any other member for this long has missed a
+/// heartbeat.
 const OUT_OF_TOUCH_AFTER_MS: u64 = 5_000;
 
 /// Why a member is refusing clients.
@@ -38,14 +41,17 @@ pub enum NotCaughtUp {
     Isolated,
 }
 
-/// What a member knows about the age of its rows. The times are those of the wall clock, which runs on while a machine
-/// sleeps.
+/// What a member knows about the age of its copy of the accounts. The times are those of the wall clock, which keeps
+/// running while a machine sleeps.
 pub struct Freshness {
     clock: Arc<dyn Clock>,
-    /// `doubts` counts how often a catch-up became necessary, and `cleared` how many of those catch-ups are done.
+    /// Counts how often a catch-up became necessary.
     doubts: AtomicU64,
+    /// The value of `doubts` when the last completed catch-up began.
     cleared: AtomicU64,
+    /// When the process was last known to run.
     ticked_ms: AtomicU64,
+    /// When checksums were last compared with another member; 0 means never.
     contact_ms: AtomicU64,
     has_unstored: AtomicBool,
     is_isolated: AtomicBool,
@@ -72,7 +78,8 @@ impl Freshness {
         self.doubts.fetch_add(1, SeqCst);
     }
 
-    /// If a catch-up is necessary, the number to pass to [`Freshness::clear`] after it.
+    /// Returns `None` unless a catch-up is necessary. Otherwise returns the number to pass to [`Freshness::clear`]
+    /// after the catch-up.
     pub fn pending(&self) -> Option<u64> {
         if self.was_suspended() {
             self.tick();
@@ -124,7 +131,7 @@ impl Freshness {
         self.clock.unix_ms().abs_diff(self.contact_ms.load(SeqCst)) > OUT_OF_TOUCH_AFTER_MS
     }
 
-    /// A reason to refuse clients that waiting for a catch-up would not resolve.
+    /// Returns a reason to refuse clients, if there is one that a catch-up would not resolve.
     pub(crate) fn problem(&self) -> Option<NotCaughtUp> {
         if self.has_unstored.load(SeqCst) {
             return Some(NotCaughtUp::Unstored);

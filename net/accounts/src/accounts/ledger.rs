@@ -1,7 +1,8 @@
 //! Wraps the ledger, the node's metadata store, for the rest of the node.
 //!
-//! While the node shares its accounts, each change of a shared row also updates its merge record, and is acknowledged
-//! only when as many members have it as a push requires.
+//! While the node shares its accounts with a swarm, each change of a shared row also updates the row's *merge record*,
+//! which has the versions that members exchange. The change is acknowledged only when enough members have stored it: as
+//! many as must store a pushed image.
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use super::SharedAccounts;
 use super::store::unavailable;
 
 struct SharedLedger {
+    /// The wrapped ledger.
     own: Arc<dyn Ledger>,
     accounts: Arc<SharedAccounts>,
 }
@@ -29,15 +31,18 @@ impl SharedAccounts {
 }
 
 impl SharedLedger {
+    /// Applies changes of which at least one affects a shared row.
     async fn change_rows(&self, changes: Vec<AccountChange>) -> Result<Applied, LedgerError> {
         let store = &self.accounts.store;
         let command = Command::ChangeAccounts { changes: changes.clone() };
         if let Err(rejection) = check_limits(&command) {
+            // The index is 0 because no command was submitted.
             return Ok(Applied { index: 0, outcome: Err(rejection) });
         }
         if let Some(applied) = store.unless_sharing(self.own.submit(command)).await {
             return applied;
         }
+        // Refuse changes while the records may contain changes from a machine that was excluded from the swarm.
         if store.is_distrusted() {
             return Err(unavailable(super::NotCaughtUp::Distrusted));
         }
@@ -46,6 +51,7 @@ impl SharedLedger {
         let mut rows = shared.into_iter().map(|change| (change.key, change.after)).collect();
         store.add_signing_secrets(&mut rows);
         let changed = store.change(move |table, now, view| {
+            // Reject the command if any row no longer has the value that the caller expects.
             for AccountChange { key, before, .. } in changes {
                 if view.row(&key)? != before {
                     return Ok((Err(Rejection::AccountChanged { key }), Vec::new()));
@@ -65,6 +71,7 @@ impl SharedLedger {
     async fn claim(&self, repository: &RepositoryName) -> Result<(), LedgerError> {
         let store = &self.accounts.store;
         let repository = repository.to_string();
+        // `None` means that the records cannot be read now, so try the edit in that case too.
         if store.read(|table| table.needs_claim(&repository)).await != Some(false) {
             let keys = store.edit(move |table, now| table.claim(&repository, now)).await?;
             if let Some(exchange) = self.accounts.exchange() {

@@ -1,6 +1,8 @@
-//! Tracks when this member last received changes from each other member, directly or indirectly.
+//! Tracks when this member last received changes of the shared accounts from each of the other members, directly or
+//! indirectly.
 //!
-//! If a sender turns out to have been excluded from the swarm before that time, this member cannot trust its records.
+//! A sender may turn out to have been excluded from the swarm before its last changes arrived. This member then cannot
+//! trust its own copy of the accounts.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +13,8 @@ use super::store::unavailable;
 
 const ROW: &str = RowKind::Provenance.prefix();
 
-/// Maximum number of members that are tracked individually. Every notice carries the whole list.
+/// Maximum number of members that are tracked individually. Every message that announces a change carries the whole
+/// list.
 const SOURCES_MAX: usize = 64;
 
 /// The members from which changes have come. All times are in milliseconds since 1970.
@@ -24,12 +27,12 @@ pub(crate) struct Sources {
     others_ms: u64,
 }
 
-/// The provenance that a member stores in a row of its ledger.
+/// The provenance that a member stores in a row of its ledger (its metadata store).
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Provenance {
     pub(super) sources: Sources,
-    /// Since when the records may have changes from an excluded machine.
+    /// The time since which the accounts may contain changes from an excluded machine; `None` if they are trusted.
     pub(super) distrusted_ms: Option<u64>,
 }
 
@@ -39,7 +42,8 @@ pub(super) fn id_prefix(node: &NodeId) -> u64 {
 }
 
 impl Sources {
-    /// Adds a member that has sent changes now, with its own sources.
+    /// Records that `node` has sent changes now, and merges `theirs`, the sources of that node. Times in the future
+    /// count as `now_ms`.
     pub(super) fn add(&mut self, node: &NodeId, theirs: &Self, now_ms: u64) {
         self.others_ms = self.others_ms.max(theirs.others_ms.min(now_ms));
         for (id, at_ms) in theirs.latest_ms.iter().take(SOURCES_MAX).chain([(&id_prefix(node), &now_ms)]) {
@@ -65,7 +69,8 @@ impl Provenance {
         view.row(ROW)?.map_or(Ok(Self::default()), |text| serde_json::from_str(&text).map_err(unavailable))
     }
 
-    /// The change of the row that `edit` makes, if any.
+    /// Applies `edit` to the stored provenance, and returns the resulting change of the row. The list is empty if
+    /// nothing changes.
     pub(super) fn change(
         view: &View,
         edit: impl FnOnce(&mut Self),

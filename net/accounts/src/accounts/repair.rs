@@ -1,4 +1,8 @@
-//! Brings the shared rows up to date after a start, a pause or an exclusion.
+//! Brings the shared rows (the accounts, settings and keys of a swarm) up to date after this node has started or was
+//! suspended, or after a member was excluded.
+//!
+//! A *token key* signs login tokens. Every swarm has one, so a node without a token key is a new member. A *sharer* is
+//! a member that shares the accounts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,14 +25,15 @@ const FIRST_SEARCH: Duration = Duration::from_secs(5);
 /// How long a member keeps trying to reach the members that it knows.
 pub const SEARCH: Duration = Duration::from_secs(2);
 
-/// The number of members that are asked at the same time, and the pause between two such rounds.
+/// The number of members that are asked at the same time, in one round.
 pub const ASKED_AT_ONCE: usize = 4;
+/// The pause between two rounds.
 const SEARCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a member accepts logins without reaching any storage member that it knows.
 const ISOLATED_AFTER_MS: u64 = 30 * 24 * 3_600_000;
 
-/// How a search for members to catch up with ended.
+/// The outcome of a search for members from which this node can catch up.
 #[derive(PartialEq, Eq)]
 pub enum Search {
     /// The node has the rows of the members that answered.
@@ -45,7 +50,7 @@ impl Exchange {
         self.peers.discovery.select(|member| member.shares_accounts.then(|| member.clone()))
     }
 
-    /// Catches up with a member that is current itself, or else with all that answer.
+    /// Catches up with a member that is current itself, or, if there is none, with all members that answer.
     pub async fn search(&self) -> Search {
         let clock = &self.accounts.runtime.clock;
         let peers = &self.peers;
@@ -65,6 +70,7 @@ impl Exchange {
                 repairs.push(async move { (member, self.repair(&member.node).await) });
             }
             while let Some((member, repaired)) = repairs.next().await {
+                // The flag says whether the member is current itself. Stop if it is, or if this node cannot store rows.
                 match repaired {
                     Ok((_, true)) | Err(ExchangeError::Unstored(_)) => return Search::Done,
                     Ok((_, false)) => outcome = Search::Done,
@@ -98,13 +104,14 @@ impl Exchange {
         }
     }
 
-    /// Checks whether the node is still in the same swarm after its swarm secret has changed. It is if a member knows
-    /// one of the node's token keys.
+    /// Checks whether the node is still in the same swarm after its swarm secret has changed. The swarm is the same if
+    /// a member knows one of the node's token keys.
     pub async fn confirm_swarm(&self, token: &Token) {
         let clock = &self.accounts.runtime.clock;
         let store = &self.accounts.store;
         let freshness = &self.accounts.freshness;
         let Some(member) = self.sharers().into_iter().find(Member::is_ready) else {
+            // No member can be asked. Once the first search is over, stop holding back the requests of clients.
             let is_over = self.peers.joined_at.is_none_or(|at| clock.monotonic() > at + FIRST_SEARCH);
             if let Some(doubts) = freshness.pending()
                 && is_over
@@ -116,6 +123,8 @@ impl Exchange {
         let Ok(page) = self.page_of(&member.node, TOKEN_KEY_ROWS).await else { return };
         let mut keys = page.records.keys().filter(|key| key.starts_with(TOKEN_KEY_ROWS));
         let confirmed = async {
+            // A common key means the same swarm. Without one, the swarm is another, but only a current member proves
+            // that.
             if keys.any(|key| store.has_row(key) == Ok(true)) {
                 freshness.doubt();
                 store.set_marker(Some(&fingerprint(token))).await?;
@@ -137,7 +146,7 @@ impl Exchange {
     }
 
     /// Creates the swarm's token key, and turns logins on if this node has accounts, unless a member has already done
-    /// so.
+    /// so. `exclusions` is the number of members that were ever excluded.
     pub async fn add_missing_rows(&self, exclusions: usize) {
         let has_accounts = self.accounts.access.accounts().is_some();
         let lacking = |table: &Table| {
@@ -179,7 +188,8 @@ impl Exchange {
 }
 
 impl SharedAccounts {
-    /// Replaces the keys that sign tokens and seal scan results, if an excluded member may know them.
+    /// Replaces the keys that sign tokens and seal scan results, if an excluded member may know them. `exclusions` is
+    /// the number of members that were ever excluded.
     pub async fn replace_exposed_keys(self: &Arc<Self>, exclusions: usize) -> Result<(), LedgerError> {
         let exposed = move |table: &Table| -> Vec<String> {
             table
@@ -214,13 +224,14 @@ impl SharedAccounts {
     }
 }
 
-/// Turns the logins of a swarm on, unless they were ever set.
+/// Turns the logins of a swarm on, unless they have ever been turned on or off.
 pub fn require_logins(table: &mut Table, now: Stamp) {
     if table.record(LOGINS_ROW).is_none() {
         write_own(table, &[(LOGINS_ROW.to_owned(), Some(r#"{"version":1,"value":true}"#.to_owned()))], now);
     }
 }
 
+/// Writes rows that this node has made itself, which cannot fail. A row without a value is deleted.
 fn write_own(table: &mut Table, rows: &[(String, Option<String>)], now: Stamp) {
     table.write(rows, now).expect("only the rows of users and organisations can be unreadable");
 }

@@ -1,7 +1,7 @@
 //! Decides a node's standing: whether it shares the accounts of its swarm, and whether its copy is current.
 //!
-//! A node must not let a client in by accounts that its swarm may have changed. So it answers clients only while its
-//! [`Standing`] is `Current`. In any other standing a request waits for the catch-up, and is refused if that fails.
+//! A node must not admit a client based on accounts that its swarm may have changed. So it answers clients only while
+//! its [`Standing`] is `Current`. In any other standing a request waits for the catch-up, and is refused if that fails.
 //!
 //! Example: a user is removed while a member is off. After its start the member is `Behind`, and that user's pull waits.
 //! Once the member has the changes of the others, it is `Current`, and refuses the login.
@@ -23,12 +23,12 @@ use crate::accounts::freshness::NotCaughtUp;
 /// How long a request waits for a catch-up.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 
-/// Whether a node may decide about clients by the accounts that it has, or else why not.
+/// Whether a node may use its copy of the accounts to admit clients, and if not, why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     /// The accounts are current, or the node is in no swarm.
     Current,
-    /// The node has not yet told the members of a change in whether it requires logins or shares accounts.
+    /// The node has not yet told the members that it has started or stopped requiring logins or sharing accounts.
     Unannounced,
     /// The node may have missed changes.
     Behind,
@@ -78,7 +78,8 @@ impl SharedAccounts {
                 return Ok(());
             }
             let problem = self.problem();
-            // Keep waiting while distrusted, because the records of another member can end the distrust.
+            // Keep waiting while the accounts are distrusted (they may have changes from an excluded machine), because
+            // the accounts of another member can replace them.
             let is_lasting = problem.is_some_and(|problem| problem != NotCaughtUp::Distrusted);
             let left = until.saturating_sub(clock.monotonic());
             if is_lasting || left.is_zero() {
@@ -104,7 +105,7 @@ impl SharedAccounts {
         Announced { has_logins: self.access.required(), shares_accounts: self.is_shared() }
     }
 
-    /// Waits until as many members have stored a change of shared rows as a push requires.
+    /// Waits until enough members have stored a change of the shared rows `keys`: as many as must store a pushed image.
     pub async fn acknowledge_rows(self: &Arc<Self>, keys: &BTreeSet<String>) -> Result<(), LedgerError> {
         let clock = &self.runtime.clock;
         let until = clock.monotonic() + WAIT_MAX;
@@ -140,7 +141,10 @@ impl SharedAccounts {
         before_first: impl Future<Output = ()>,
     ) -> Result<(), LedgerError> {
         let store = &self.store;
+        // The fingerprint identifies the swarm by a hash of its secret.
         let swarm = fingerprint(token);
+        // A node in the agent role never shares accounts. An unconfirmed node must first ask a member whether its new
+        // secret belongs to the same swarm.
         if self.is_agent || self.is_unconfirmed() {
             return Ok(());
         }
@@ -151,6 +155,7 @@ impl SharedAccounts {
             return Ok(());
         }
         self.freshness.doubt();
+        // The marker is the fingerprint of the swarm with which this node last shared its accounts.
         match store.marker()? {
             _ if is_founder => store.begin(Table::default(), swarm, |_| true).await?,
             Some(known) if known == swarm => {
@@ -160,6 +165,7 @@ impl SharedAccounts {
                 }
             }
             Some(_) => self.set_unconfirmed(true),
+            // A node that was a member without sharing, or that has its own accounts, keeps its accounts separate.
             None if was_member || store.has_own_state()? => {}
             None => {
                 before_first.await;

@@ -1,5 +1,8 @@
-//! Stores shared rows in the ledger, the node's metadata store. Each row is written in the same command as the merge
-//! record from which it is derived.
+//! Stores shared rows in the ledger, the node's metadata store.
+//!
+//! The rows are the accounts, settings, keys and jobs of a swarm. Each row is derived from a *merge record*, which has
+//! the versions that members exchange, and is written in the same ledger command as that record. The *table* has all
+//! records in memory. A *stamp* identifies one write, by its time and its writer. A *fingerprint* is a short hash.
 //!
 //! | key | value |
 //! | --- | --- |
@@ -33,14 +36,14 @@ const RECORDS: &str = RowKind::MergeRecord.prefix();
 /// The prefixes of the ledger rows that contain the keys for signing tokens.
 pub const LOGIN_KEY_ROWS: [&str; 2] = [TOKEN_KEY_ROWS, "~merge/key/token/"];
 
-/// The format of [`Marker`] and [`Stored`].
+/// The format version of [`Marker`] and [`Stored`].
 const VERSION: u32 = 1;
 
-/// The size of a part of a record. A change holds a part twice (before and after), and must stay within the limit of 1
-/// MiB for a row.
+/// A record is stored in parts of at most this size. A change holds a part twice (before and after), and must stay
+/// within the limit of 1 MiB for a row.
 const PART_BYTES: usize = 400 << 10;
 
-/// The size of the rows in one command, below the ledger's limit of 4.5 MiB.
+/// The maximum size of the rows in one command, which is below the ledger's limit of 4.5 MiB.
 const COMMAND_BYTES: usize = 4 << 20;
 
 /// The number of repositories that are read at once.
@@ -56,8 +59,8 @@ struct Marker {
 #[derive(Serialize, Deserialize)]
 struct Stored<R> {
     version: u32,
-    /// A fingerprint of the rows at the time of storing. It reveals rows that an earlier release changed without their
-    /// record.
+    /// A fingerprint of the rows at the time of storing. It reveals whether an earlier release has changed the rows
+    /// without updating their record.
     rows: String,
     /// The versions that this node has written.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -65,10 +68,12 @@ struct Stored<R> {
     record: R,
 }
 
+/// Keys and values of rows. The value `None` means that the row does not exist.
 type Rows = Vec<(String, Option<String>)>;
 
 struct State {
     table: Table,
+    /// The random number that identifies this node in stamps. It changes whenever the table is loaded.
     writer: u64,
     /// Whether the table may differ from the ledger, because a command failed.
     is_stale: bool,
@@ -87,7 +92,7 @@ pub(crate) struct Changed<T> {
 pub struct Store {
     pub(super) runtime: Runtime,
     access: Arc<Access>,
-    /// Whether the keys of the swarm sign tokens, instead of one that the operator has chosen.
+    /// Whether the keys of the swarm sign tokens, instead of a key that the operator has chosen.
     signs_with_shared_keys: bool,
     ledger: OnceLock<Arc<dyn Ledger>>,
     /// `None` while the node shares nothing.
@@ -140,18 +145,21 @@ impl Store {
         (self.is_sharing() && !self.is_distrusted()).then(|| self.checksum.load(SeqCst))
     }
 
-    /// Whether the records may have changes from an excluded machine. No other member gets them then.
+    /// Whether the records may have changes from a machine that was excluded from the swarm. Such records are not sent
+    /// to other members.
     pub fn is_distrusted(&self) -> bool {
         self.is_distrusted.load(SeqCst)
     }
 
-    /// The members from which the records have changes.
+    /// The members whose changes have reached the records.
     pub(super) fn sources(&self) -> Result<Sources, LedgerError> {
         Ok(Provenance::read(&self.ledger()?.view()?)?.sources)
     }
 
-    /// Marks the records as distrusted if changes have come from an `excluded` member since its exclusion. Returns the
-    /// time from which the records are distrusted, if they are.
+    /// Marks the records as distrusted if changes have come from an `excluded` member since its exclusion. Each member
+    /// is given with the time of its exclusion.
+    ///
+    /// Returns the time from which the records are distrusted, if they are.
     pub async fn distrust(&self, excluded: Vec<(NodeId, u64)>) -> Result<Option<u64>, LedgerError> {
         let _exclusive = self.state.write().await;
         let changes = Provenance::change(&self.ledger()?.view()?, |own| {
@@ -197,12 +205,12 @@ impl Store {
         self.conflicts.lock().clone()
     }
 
-    /// Reads the table; `None` unless the node shares its rows and has stored all of it.
+    /// Reads the table; `None` unless the node shares its rows and has stored the whole table.
     pub async fn read<T>(&self, read: impl FnOnce(&Table) -> T) -> Option<T> {
         self.state.read().await.as_ref().filter(|state| !state.is_stale).map(|state| read(&state.table))
     }
 
-    /// Reads the table, with the changes that could not be stored.
+    /// Reads the table, including the changes that could not be stored.
     pub(super) async fn read_with_unsaved<T>(&self, read: impl FnOnce(&Table) -> T) -> Option<T> {
         self.state.read().await.as_ref().map(|state| read(&state.table))
     }
@@ -213,8 +221,8 @@ impl Store {
         if state.is_some() { None } else { Some(work.await) }
     }
 
-    /// Edits the table and stores the result, together with the other changes that `edit` returns. It completes even if
-    /// the future is dropped.
+    /// Edits the table and stores the result, together with the other changes that `edit` returns. The change completes
+    /// even if the future is dropped.
     pub(crate) async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         edit: impl FnOnce(&mut Table, Stamp, &View) -> Result<(T, Vec<AccountChange>), LedgerError>
@@ -250,6 +258,7 @@ impl Store {
         Ok(changed.await?.keys)
     }
 
+    /// Runs `work` in its own task, so that it completes even if the caller is cancelled.
     async fn detached<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, LedgerError>> + Send + 'static,
@@ -268,6 +277,7 @@ impl Store {
         Ok(marker.transpose()?.map(|marker| marker.swarm))
     }
 
+    /// Stores the fingerprint of the swarm. `None` removes the marker, and the list of members that sent changes.
     pub(crate) async fn set_marker(&self, swarm: Option<&str>) -> Result<(), LedgerError> {
         let mut changes = Vec::from_iter(marker_change(&self.ledger()?.view()?, swarm)?);
         if swarm.is_none() {
@@ -288,7 +298,7 @@ impl Store {
         Ok(self.ledger()?.view()?.row(key)?.is_some())
     }
 
-    /// What the node would bring into a swarm.
+    /// The rows and repositories that the node would bring into a swarm.
     pub fn own_state(&self) -> Result<OwnState, LedgerError> {
         let view = self.ledger()?.view()?;
         let mut own = OwnState { rows: shared_rows(&view)?, ..OwnState::default() };
@@ -347,6 +357,7 @@ impl Store {
         for key in keys {
             groups.push(record_changes(&view, &key, table, &rows_in(present, &key))?);
         }
+        // Together with setting the marker, delete the token keys that the table does not have.
         let foreign =
             present.iter().filter(|(key, _)| key.starts_with(TOKEN_KEY_ROWS) && table.record(key).is_none());
         let mut last: Vec<_> =
@@ -413,7 +424,8 @@ impl Store {
         self.save(state, Vec::new()).await.map(drop)
     }
 
-    /// Adds the secret for object storage to the tokens among `rows`, so that every member accepts their signatures.
+    /// Adds a signing secret to each access token among `rows`. With that secret, every member can verify the object
+    /// storage requests that are signed with the token.
     pub(super) fn add_signing_secrets(&self, rows: &mut Rows) {
         for (key, text) in rows {
             if let Some(text) = text {
@@ -440,6 +452,7 @@ impl Store {
             }
             // Order the writes in case they need several commands: deletions, then accounts, then other rows. That way
             // no row of one account is visible while another account has its name.
+            // An account has several rows, and any other record has one. `None` is a row that is deleted.
             let rank = match &rows[..] {
                 [(_, None)] => 0,
                 [_] => 3,
@@ -460,7 +473,8 @@ impl Store {
         Ok((changed, index))
     }
 
-    /// Submits groups of changes in as few commands as possible, without splitting one.
+    /// Submits groups of changes in as few commands as possible, without splitting a group. Returns the number of the
+    /// last command, or 0 if there was nothing to submit.
     async fn submit(&self, groups: Vec<Vec<AccountChange>>) -> Result<u64, LedgerError> {
         let size = |changes: &[AccountChange]| -> usize {
             let text = |text: &Option<String>| text.as_ref().map_or(0, String::len);
@@ -510,6 +524,7 @@ impl Store {
         Stamp { time_ms: self.runtime.clock.unix_ms(), writer }
     }
 
+    /// Returns a random number, which identifies a writer in stamps.
     pub fn new_writer(&self) -> u64 {
         let mut random = [0; 8];
         self.runtime.entropy.fill(&mut random);
