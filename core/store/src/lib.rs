@@ -1,8 +1,8 @@
 //! Storage of blobs: uploads that are hashed while they are written, and reads that are verified.
 //!
 //! [`BlobStore`] is the interface; [`MemoryStore`] and [`FilesystemStore`] implement it, and both pass the tests in the
-//! module `conformance`. `BucketStore` keeps blobs in object storage. [`DataDirectory`] keeps other processes, and
-//! releases that do not know the format, out of the directory of a node.
+//! module `conformance`. `BucketStore` keeps blobs in object storage. [`DataDirectory`] guards the directory of a node
+//! against other processes, and against releases that do not know its format.
 
 mod blob;
 mod blob_store;

@@ -1,4 +1,6 @@
-//! Blobs in memory, for tests.
+//! A blob store in memory, for tests.
+//!
+//! An upload becomes a blob in two steps: `seal` verifies its digest, and `publish` makes it readable as a blob.
 
 #[cfg(test)]
 mod tests;
@@ -35,10 +37,11 @@ struct Contents {
 
 struct Session {
     status: UploadStatus,
-    /// Counts appends and seals. Writers with an earlier number are fenced.
+    /// Counts the calls of `append` and `seal`. A writer from an earlier generation is *fenced*: its writes fail.
     generation: u64,
     progress: RunningHashes,
     bytes: BytesMut,
+    /// The digest that `seal` has verified.
     sealed: Option<Digest>,
 }
 
@@ -200,7 +203,7 @@ impl BlobStore for MemoryStore {
 }
 
 impl Contents {
-    /// Fences the writers of an upload.
+    /// Fences the existing writers of an upload, and returns the upload.
     fn fence(&mut self, id: &UploadId) -> Result<&mut Session, StoreError> {
         let session = self.uploads.get_mut(id).ok_or(StoreError::UploadUnknown)?;
         session.generation += 1;
@@ -208,7 +211,7 @@ impl Contents {
     }
 }
 
-/// Every change is a single step, so the value is valid even after a panic.
+/// Locks the contents. Every change is a single step, so they stay valid even after a panic.
 fn lock(contents: &Mutex<Contents>) -> MutexGuard<'_, Contents> {
     contents.lock()
 }

@@ -1,4 +1,7 @@
 //! The hashes of an upload, computed while it is received.
+//!
+//! The intermediate SHA-256 state is recorded at every *border*, which is a multiple of 256 KiB. These states give the
+//! blob's *chain list*, with which each piece of the blob can be verified by itself.
 
 use dockless_oci::digest::{Algorithm, Digest, Hasher, Sha256State};
 
@@ -11,7 +14,8 @@ pub(crate) struct RunningHashes {
     sha256: Sha256State,
     /// Records the chain list. `None` if the upload was resumed without the hash states of its earlier part.
     chain: Option<ChainRecorder>,
-    /// The hash with the algorithm that the client named, if it covers all bytes.
+    /// A second hash, if the client announced an algorithm other than SHA-256. A resumed upload has none, because the
+    /// hash would miss the earlier bytes.
     hinted: Option<Hasher>,
 }
 
@@ -22,7 +26,8 @@ impl RunningHashes {
         Self { sha256: Sha256State::new(), chain: Some(ChainRecorder::new()), hinted }
     }
 
-    /// Continues after the bytes that `sha256` has processed. `chain` must end at the last multiple of 256 KiB before.
+    /// Continues after the bytes that `sha256` has processed. `chain` is dropped unless it has exactly one state for
+    /// each border in those bytes.
     pub(crate) fn resume(sha256: Sha256State, chain: Option<ChainRecorder>) -> Self {
         let chain = chain.filter(|chain| chain.borders() == sha256.length() / PIECE_BYTES_MIN);
         Self { sha256, chain, hinted: None }
@@ -69,7 +74,7 @@ impl RunningHashes {
         }
     }
 
-    /// The chain list so far of a blob that will have `size` bytes.
+    /// The part of the chain list that is known so far. `size` is the size that the complete blob will have.
     pub(crate) fn partial_chain(&self, size: u64) -> Option<ChainList> {
         if size < self.length() {
             return None;

@@ -3,11 +3,13 @@
 /// Limits of the blob store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The maximum size of an upload. Default 1 TiB, which is more than any known layer, and whose list of hash states
-    /// still fits in 8 MiB.
+    /// The maximum size of an upload. The default is 1 TiB, which is more than any known layer. The intermediate hash
+    /// states that verify the pieces of such a blob still fit in 8 MiB.
     pub upload_bytes_max: u64,
-    /// The maximum number of unfinished uploads, including abandoned ones. Default 4,096: a hundred clients that each push
-    /// twenty layers at a time need less than half of them, and all together take a few MiB of memory.
+    /// The maximum number of unfinished uploads, including abandoned ones. The default is 4,096.
+    ///
+    /// A hundred clients that each push twenty layers at a time need less than half of that number. At the limit, the
+    /// uploads take a few MiB of memory.
     pub uploads_max: usize,
 }
 

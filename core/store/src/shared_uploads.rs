@@ -1,8 +1,9 @@
-//! Uploads that continue at another node than the one where they began: behind a load balancer, each request of a push
-//! may reach another node.
+//! Lets an upload begin on one node and continue on another. Behind a load balancer, each request of a push may reach a
+//! different node.
 //!
 //! The node where an upload began, its *holder*, keeps the bytes and [`serve`]s the other nodes. These nodes forward
-//! the bytes that they receive to the holder. The node that gets the final request copies the whole upload.
+//! the bytes that they receive to the holder. The node that gets the final request copies the whole upload from the
+//! holder. It then *seals* the copy (verifies its digest) and *publishes* it as a blob.
 
 mod holder;
 mod message;
@@ -42,7 +43,7 @@ pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// The other members of a swarm or a cluster.
+/// The other members of a group of nodes that this node belongs to: a peer-to-peer swarm or a cluster.
 #[async_trait]
 pub trait UploadPeers: Send + Sync {
     /// Finds the member that has an upload, and the upload's status; `None` if no responding member has it.
@@ -59,12 +60,12 @@ pub trait UploadHolder: Send + Sync {
     async fn connect(&self) -> io::Result<Box<dyn Connection>>;
 }
 
-/// The blobs of this node, with the uploads of all members.
+/// A blob store that has the blobs of this node, and gives access to the uploads of all members.
 pub struct SharedUploads {
     local: Arc<dyn BlobStore>,
     clock: Arc<dyn Clock>,
     peers: Vec<Arc<dyn UploadPeers>>,
-    /// Maps the uploads of other nodes that are finished here to their local copies.
+    /// Maps the id of another node's upload to the id of its local copy, between sealing and publishing.
     copies: Mutex<HashMap<UploadId, UploadId>>,
 }
 
@@ -172,14 +173,14 @@ impl RemoteUpload {
     }
 }
 
-/// Passes bytes on to the node that has the upload: pieces with their lengths, the last one empty.
+/// Forwards bytes to the holder as length-prefixed pieces. An empty piece marks the end.
 struct RemoteWriter {
     clock: Arc<dyn Clock>,
     stream: Box<dyn Connection>,
 }
 
 impl RemoteWriter {
-    /// The final size of the upload, or why the other node takes no more bytes.
+    /// Reads the holder's response: the final size of the upload, or the error that made the holder stop.
     async fn response(&mut self) -> Result<u64, StoreError> {
         let response = message::receive(&mut self.stream);
         match timeout(&*self.clock, STALL_MAX, response).await.map_err(stalled)?? {
@@ -204,6 +205,7 @@ impl UploadWriter for RemoteWriter {
     async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError> {
         for piece in bytes.chunks(PIECE_BYTES_MAX) {
             if let Err(error) = self.send(piece).await {
+                // Prefer the holder's error, which explains why sending failed.
                 self.response().await?;
                 return Err(error.into());
             }

@@ -11,7 +11,7 @@ use dockless_runtime::{Entropy, async_trait};
 
 use crate::error::StoreError;
 
-/// Random bytes in an [`UploadId`], enough that it cannot be guessed.
+/// The number of random bytes in an [`UploadId`]: enough that the id cannot be guessed.
 const ID_BYTES: usize = 16;
 
 /// The id of an upload: 32 lower-case hexadecimal digits.
@@ -63,7 +63,8 @@ impl fmt::Debug for UploadId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewUpload {
     pub repository: RepositoryName,
-    /// The user who began it; at most 1,024 bytes ([`BlobStore::begin`](crate::BlobStore::begin) refuses more).
+    /// The name of the user who began the upload; at most 1,024 bytes ([`BlobStore::begin`](crate::BlobStore::begin)
+    /// refuses more).
     pub subject: String,
     /// The algorithm of the final digest, if the client named it: that digest is then computed during the upload.
     /// SHA-256 is always computed.
@@ -110,11 +111,12 @@ pub struct UploadStatus {
 /// If it is dropped without [`UploadWriter::close`], what was written is kept, so that the client can resume.
 #[async_trait]
 pub trait UploadWriter: Send {
-    /// Accepts bytes. A limited number is buffered until a write is worthwhile; waits while the buffer is full.
+    /// Accepts bytes, and buffers them until a write is worthwhile. Waits while the buffer is full.
     ///
     /// # Errors
-    /// [`StoreError::Fenced`], [`StoreError::TooLarge`] (none of `bytes` are accepted), [`StoreError::DiskFull`],
-    /// [`StoreError::Io`]. After any of them but `TooLarge` the writer accepts nothing more.
+    /// [`StoreError::Fenced`] (another request has taken over the upload), [`StoreError::TooLarge`] (none of `bytes`
+    /// are accepted), [`StoreError::DiskFull`], [`StoreError::Io`]. After any error except `TooLarge`, the writer
+    /// accepts nothing more.
     async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError>;
 
     /// Writes the buffered bytes and returns the size of the upload. The bytes survive the end of this process, but

@@ -1,4 +1,5 @@
-//! Reads and writes DER, one element at a time. Keys, timestamps and envelopes need only single-byte tags.
+//! Reads and writes DER, one element at a time. Only single-byte tags are supported, which is enough for keys,
+//! timestamps and PKCS#7 envelopes.
 
 /// The tag of an INTEGER.
 pub const INTEGER: u8 = 0x02;
@@ -31,6 +32,7 @@ impl<'a> Reader<'a> {
     /// The next element, whatever its tag.
     pub fn any(&mut self) -> Option<Element<'a>> {
         let (&[tag, length_byte], rest) = self.0.split_first_chunk()?;
+        // A length below 128 is this byte itself. Otherwise the low bits count the length bytes that follow.
         let (length, rest) = match length_byte {
             0..=0x7f => (usize::from(length_byte), rest),
             0x81..=0x84 => {
@@ -60,7 +62,7 @@ impl<'a> Reader<'a> {
         self.take(tag).map(Reader)
     }
 
-    /// The next element as an integer, if it is one that fits.
+    /// The next element as an integer, if it is an INTEGER that fits in a `u32`.
     pub fn integer(&mut self) -> Option<u32> {
         let mut ahead = *self;
         let digits = ahead.take(INTEGER)?;

@@ -24,7 +24,8 @@ pub use layer::{EncryptedLayer, Recipient, encrypted_type, is_encrypted};
 pub use manifest::{CONFIG_BYTES_MAX, ManifestEditor, diff_ids, is_attestation};
 pub use provider::{Operation, Provider, ProviderAddress, ProviderTransport, provider_address};
 
-/// The most recipients in one key packet. A reader tries each of its private keys for each recipient.
+/// The maximum number of recipients in one key packet. It bounds the work of a reader, which tries each of its private
+/// keys for each recipient.
 const RECIPIENTS_MAX: usize = 100;
 
 /// Why an image cannot be encrypted or decrypted.
@@ -33,21 +34,21 @@ pub enum EncryptionError {
     /// The manifest or the annotations of a layer are malformed, or use something that is not supported.
     #[error("{0}")]
     Invalid(String),
-    /// No key opens a key packet. The error does not say which step failed, because that would help to guess the
-    /// content of RSA packets.
+    /// No key opens a key packet. The error does not say which step failed, because that would help an attacker to
+    /// guess the content of RSA packets.
     #[error("no key fits layer {layer}: it is encrypted for {recipients}; tried {tried}")]
     NoKey {
         /// The digest of the encrypted layer.
         layer: Digest,
         /// The recipients of the layer.
         recipients: String,
-        /// The kinds of the keys.
+        /// The kinds of the keys that were tried.
         tried: String,
     },
     /// The layer was changed after it was encrypted.
     #[error("layer {0} was changed after it was encrypted: its HMAC does not match")]
     Changed(Digest),
-    /// The decrypted layer is not the one that its key names.
+    /// The digest of the decrypted layer differs from the digest in the key packet.
     #[error("layer {layer} decrypts to {found}, but was encrypted as {expected}")]
     OtherDigest {
         /// The digest of the encrypted layer.
@@ -57,7 +58,7 @@ pub enum EncryptionError {
         /// The digest of the decrypted bytes.
         found: Digest,
     },
-    /// A key provider failed. It may work later.
+    /// A key provider (an external program or service that encrypts and decrypts keys) failed. A retry may succeed.
     #[error("the key provider `{name}` failed: {cause}")]
     Provider {
         name: String,

@@ -1,4 +1,4 @@
-//! Public keys, certificates and private keys, from files as `openssl` and `cosign generate-key-pair` write them.
+//! Public keys, certificates and private keys, read from the files that `openssl` and `cosign generate-key-pair` write.
 
 mod password;
 mod pem;
@@ -16,10 +16,10 @@ use self::pem::{PemBlock, pem_blocks};
 use crate::der::{BIT_STRING, INTEGER, OID, Reader, SEQUENCE};
 use crate::text;
 
-/// The largest key file. A bundle of all public certificate authorities has about 220 KiB.
+/// The maximum size of a key file. A bundle of all public certificate authorities has about 220 KiB.
 pub const MAX_FILE_BYTES: usize = 1024 * 1024;
 
-/// Why a file gives no key. Each message continues a sentence that begins with the name of the file.
+/// Why no key can be read from a file. Each message continues a sentence that begins with the name of the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The caller may ask for a password and try again.
@@ -28,7 +28,7 @@ pub enum KeyError {
     /// The password does not decrypt the key.
     #[error("cannot be decrypted: the password is wrong")]
     WrongPassword,
-    /// The file is of no use; the text names the cause.
+    /// The file cannot be used; the text names the cause.
     #[error("{0}")]
     Invalid(String),
 }
@@ -63,6 +63,7 @@ impl fmt::Display for KeyKind {
     }
 }
 
+// Object identifiers of algorithms and curves, in DER without tag and length.
 const RSA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
 const EC: &[u8] = b"\x2a\x86\x48\xce\x3d\x02\x01";
 const P256: &[u8] = b"\x2a\x86\x48\xce\x3d\x03\x01\x07";
@@ -79,7 +80,8 @@ pub struct PublicKey {
 }
 
 impl PublicKey {
-    /// Reads the only public key of a file, or else the key of its first certificate. PEM or DER; SPKI or PKCS#1.
+    /// Reads the only public key of a file, or else the key of its first certificate. The file may be PEM or DER, and
+    /// the key SPKI or PKCS#1.
     pub fn parse(file: &[u8]) -> Result<Self, KeyError> {
         let contents = Contents::parse(file)?;
         match (&contents.public_keys[..], contents.certificates.first()) {
@@ -107,6 +109,7 @@ impl PublicKey {
             (ED25519, _) => (KeyKind::Ed25519, &lc::ED25519),
             _ => return Err(invalid(format!("holds a key of an unsupported algorithm; {SUPPORTED}"))),
         };
+        // Parse the key only to check that it is valid.
         lc::ParsedPublicKey::new(check, raw).map_err(|_| damaged())?;
         Ok(Self { kind, spki: spki.to_vec(), raw: raw.to_vec() })
     }
@@ -160,7 +163,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Reads the certificates of a file in their order; there is at least one. PEM or DER.
+    /// Reads the certificates of a file in their order, and fails if there are none. The file may be PEM or DER.
     pub fn parse_all(file: &[u8]) -> Result<Vec<Self>, KeyError> {
         let contents = Contents::parse(file)?;
         if contents.certificates.is_empty() {
@@ -203,7 +206,7 @@ impl Certificate {
         &self.issuer_der
     }
 
-    /// The content of the INTEGER that is the serial number.
+    /// The serial number, as the content of its DER INTEGER.
     pub fn serial(&self) -> &[u8] {
         &self.serial
     }
@@ -217,8 +220,10 @@ pub struct PrivateKey {
 }
 
 impl PrivateKey {
-    /// Reads the only private key of a file. PEM or DER; PKCS#8, PKCS#1, SEC1 or cosign's format; with a password or
-    /// without. The empty password is tried if none is given, since cosign writes such keys.
+    /// Reads the only private key of a file.
+    ///
+    /// The file may be PEM or DER. The key may be in PKCS#8, PKCS#1, SEC1 or cosign's format, with or without a
+    /// password. The empty password is tried if none is given, since cosign may encrypt a key with the empty password.
     pub fn parse(file: &[u8], password: Option<&[u8]>) -> Result<Self, KeyError> {
         let contents = Contents::parse(file)?;
         let block = match &contents.private_keys[..] {
@@ -322,7 +327,7 @@ impl Contents {
         Ok(contents)
     }
 
-    /// The error for a file without `wanted`, which says what it holds instead.
+    /// The error for a file that lacks `wanted`. The message says what the file holds instead.
     pub(crate) fn lacks(&self, wanted: &str) -> KeyError {
         invalid(if !self.private_keys.is_empty() {
             format!("holds a private key, but a {wanted} is needed")
@@ -336,7 +341,7 @@ impl Contents {
     }
 }
 
-/// The PEM label for a file in DER, told from the tags of its first elements.
+/// Infers the PEM label of a DER file from the tags of its first elements. `None` if the file is not DER.
 fn der_label(file: &[u8]) -> Option<&'static str> {
     let mut whole = Reader(file);
     let mut outer = whole.enter(SEQUENCE)?;

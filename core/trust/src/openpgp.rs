@@ -22,13 +22,14 @@ use rand::rngs::StdRng;
 use self::rsa::RsaSigner;
 pub(crate) use self::rsa::key_pair as rsa_key_pair;
 
-/// The size of the registry's key: what rkt's library reads, and considered safe until 2030.
+/// The size of the RSA key with which the registry signs. The OpenPGP library of the container engine rkt can read this
+/// size, and it is considered safe until 2030.
 const KEY_BITS: u32 = 2048;
 
-/// The most keys in a keyring. Each may have to be tried for a signature.
+/// The maximum number of keys in a keyring. Each may have to be tried for a signature.
 const KEYS_MAX: usize = 100;
 
-/// The largest signature with its armour. Real ones have 1 KiB.
+/// The maximum size of a signature, including its armour. Real signatures have about 1 KiB.
 pub const SIGNATURE_BYTES_MAX: usize = 64 << 10;
 
 /// Why a signature or key cannot be used.
@@ -40,7 +41,7 @@ pub enum SignatureError {
     /// The signature uses a hash that can be forged, or is not over a file.
     #[error("the signature is not a detached one over a file with SHA-256, SHA-384 or SHA-512")]
     Kind,
-    /// No key fits.
+    /// No trusted key verifies the signature, or the signature has expired.
     #[error("the signature is not from a key that is trusted here, or the file was changed")]
     Wrong,
 }
@@ -55,7 +56,8 @@ pub struct SigningKey(SignedSecretKey);
 impl SigningKey {
     /// A new RSA key. `seed` must be secret and random; `now` is in seconds since 1970.
     pub fn generate(seed: [u8; 32], user: &str, now: u32) -> Result<Self, SignatureError> {
-        // Build the key by hand: the builder of `pgp` would sign the user's name with `rsa`, which leaks timing.
+        // Build the key by hand: the builder of `pgp` would sign the user's name with the `rsa` crate, which leaks
+        // timing.
         let generate = || {
             let mut random = StdRng::from_seed(seed);
             let kind = KeyType::Rsa(KEY_BITS);
@@ -196,7 +198,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Begins with a detached signature, armoured or binary.
+    /// Begins to check a detached signature, which may be armoured or binary.
     pub fn new(signature: &[u8]) -> Result<Self, SignatureError> {
         let (read, _) =
             DetachedSignature::from_reader_single(signature).map_err(unreadable("the signature"))?;
@@ -253,13 +255,13 @@ impl Verifier {
     }
 }
 
-/// Whether something that was created at a time has expired. An age of zero means never.
+/// Whether a key or signature has expired. `age` is its lifetime from `created`; zero means that it never expires.
 pub(crate) fn is_over(created: Timestamp, age: pgp::types::Duration, now: u32) -> bool {
     let age = std::time::Duration::from(age).as_secs();
     age != 0 && u64::from(created.as_secs()) + age <= u64::from(now)
 }
 
-/// The signatures of a key over itself.
+/// The self-signatures of a key, which state its purposes and its lifetime.
 pub(crate) fn own_signatures(key: &SignedPublicKey) -> impl Iterator<Item = &Signature> {
     let details = &key.details;
     details.users.iter().flat_map(|user| &user.signatures).chain(&details.direct_signatures)
@@ -277,7 +279,8 @@ pub(crate) fn is_valid(key: &SignedPublicKey, now: u32) -> bool {
     key.details.revocation_signatures.is_empty() && !age.is_some_and(|age| is_over(created, age, now))
 }
 
-/// The signature that says what a subkey is for, unless the subkey is revoked or expired.
+/// The newest binding signature of a subkey, which states the subkey's purposes. `None` if the subkey is revoked or
+/// expired.
 pub(crate) fn current_binding(subkey: &SignedPublicSubKey, now: u32) -> Option<&Signature> {
     let is_revoked =
         subkey.signatures.iter().any(|signature| signature.typ() == Some(SignatureType::SubkeyRevocation));

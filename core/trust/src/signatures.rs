@@ -33,18 +33,21 @@ pub use self::keyless::{Identity, TrustedRoot};
 pub use self::sign::{Artifact, Signer, merge_cosign_manifests};
 use crate::keys::{Certificate, Contents, KeyError, PublicKey};
 
-/// The largest signature. One with a certificate chain, a log entry and a timestamp has 10 to 20 KiB.
+/// The maximum size of a signature. A signature with a certificate chain, a transparency log entry and a timestamp has
+/// 10 to 20 KiB.
 pub const SIGNATURE_BYTES_MAX: usize = 256 << 10;
 
-/// The most signatures of one image that are checked.
+/// The maximum number of signatures that are checked for one image.
 pub const SIGNATURES_MAX: usize = 200;
 
-/// The artifact type and layer type with which the node stores a GPG signature.
+/// The artifact type and layer type with which this registry stores a GPG signature.
 pub const SIMPLE_SIGNING: &str = "application/vnd.dockless.simple-signing.v1";
 
 const COSIGN_PAYLOAD: &str = "application/vnd.dev.cosign.simplesigning.v1+json";
 const BUNDLE: &str = "application/vnd.dev.sigstore.bundle.v0.3+json";
+/// The prefix that the media types of all versions of Sigstore bundles share.
 const BUNDLE_ANY_VERSION: &str = "application/vnd.dev.sigstore.bundle";
+/// The annotation that tells a bundle with a signature from a bundle with an attestation.
 const BUNDLE_PREDICATE: &str = "dev.sigstore.bundle.predicateType";
 const NOTARY: &str = "application/vnd.cncf.notary.signature";
 const JWS: &str = "application/jose+json";
@@ -93,9 +96,9 @@ impl Checked {
     }
 }
 
-/// Why none of these signatures is accepted, as one phrase.
+/// Explains in one phrase why none of these signatures is accepted.
 pub fn explain(signatures: &[Checked]) -> String {
-    /// More causes would not fit the one line that engines print.
+    /// Container engines print an error on one line, and more causes than this would not fit.
     const CAUSES_MAX: usize = 3;
     let mut causes: Vec<String> = Vec::new();
     for Checked { format, signer, problem } in signatures {
@@ -142,7 +145,7 @@ impl Layer {
     }
 }
 
-/// The signatures in a manifest, at most [`SIGNATURES_MAX`] and the newest first.
+/// The signatures in a manifest, newest first. Returns at most [`SIGNATURES_MAX`].
 pub fn layers(manifest: &[u8]) -> Vec<Layer> {
     let signature = |descriptor: Descriptor| {
         let format = match descriptor.media_type.as_str() {
@@ -172,12 +175,13 @@ pub struct Trust {
     certificates: Vec<Named<Certificate>>,
     timestamp_authorities: Vec<Certificate>,
     gpg_keys: Vec<gpg::Key>,
+    /// The accepted certificate subjects, each as a list of attribute names and values. Empty accepts any subject.
     subjects: Vec<Vec<(String, String)>>,
     keyless: Option<(TrustedRoot, Vec<Identity>)>,
 }
 
 impl Trust {
-    /// Trusts the public keys, certificates or GPG keys of a file. Reports call it `name`.
+    /// Trusts the public keys, certificates or GPG keys of a file. `name` identifies the file in the results of checks.
     pub fn add_file(&mut self, name: &str, file: &[u8]) -> Result<(), KeyError> {
         if let Some(keys) = gpg::read_keys(file)? {
             self.gpg_keys.extend(keys);
@@ -194,15 +198,17 @@ impl Trust {
         Ok(())
     }
 
-    /// Trusts the certificates of a file for the timestamps of notation, and for nothing else: the roots of public
-    /// timestamp authorities also issue signing certificates to anybody.
+    /// Trusts the certificates of a file for the timestamps of notation. They are trusted for nothing else, because the
+    /// roots of public timestamp authorities also issue signing certificates to anybody.
     pub fn add_timestamp_authorities(&mut self, file: &[u8]) -> Result<(), KeyError> {
         self.timestamp_authorities.extend(Certificate::parse_all(file)?);
         Ok(())
     }
 
-    /// Of the certificates that a trusted authority issued, accepts only those whose subject has all attributes of
-    /// one of the added subjects, such as `O=Example, CN=release`.
+    /// Adds an accepted subject, such as `O=Example, CN=release`.
+    ///
+    /// Once a subject is added, a certificate from a trusted authority must have all attributes of at least one
+    /// accepted subject.
     pub fn add_subject(&mut self, subject: &str) -> Result<(), TrustError> {
         if self.certificates.is_empty() {
             return Err(TrustError::NoCertificate);
@@ -246,7 +252,8 @@ impl Trust {
     }
 }
 
-/// The state of one verification. Each format sets `signer` as soon as it is known, so that a refusal can name it too.
+/// The state of one verification. The verifier of each format sets `signer` as early as possible, so that a refusal can
+/// name the signer too.
 struct Check<'a> {
     trust: &'a Trust,
     image: &'a Digest,
@@ -306,7 +313,7 @@ impl TryFrom<String> for Base64 {
     }
 }
 
-/// Seconds since 1970 in the form of RFC 3339.
+/// Formats seconds since 1970 as an RFC 3339 time.
 fn date(seconds: i64) -> String {
     jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |time| time.to_string())
 }
@@ -315,7 +322,7 @@ fn parse_date(text: &str) -> Verified<i64> {
     text.parse().map(jiff::Timestamp::as_second).map_err(|_| VerifyError::Time(text.to_owned()))
 }
 
-/// Shortens text from a signature and replaces its control characters, because it ends up in terminals and logs.
+/// Shortens text from a signature and replaces its control characters, because the text ends up in terminals and logs.
 fn printable(text: String) -> String {
     const CHARACTERS_MAX: usize = 400;
     text.chars()

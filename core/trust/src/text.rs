@@ -12,7 +12,7 @@ pub fn decode(file: &[u8]) -> Cow<'_, str> {
         [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // Without a byte order mark, two ASCII characters with zero bytes show UTF-16.
+        // Without a byte order mark, assume UTF-16 if the file begins with two ASCII characters in that encoding.
         [1..0x80, 0, 1..0x80, 0, ..] => utf16(file, u16::from_le_bytes),
         [0, 1..0x80, 0, 1..0x80, ..] => utf16(file, u16::from_be_bytes),
         _ => String::from_utf8_lossy(file),

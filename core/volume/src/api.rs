@@ -1,6 +1,9 @@
-//! The traits that the front ends of volumes call: `Volumes` manages volumes, and `Device` reads and writes one.
+//! The interface to volumes, which are virtual block devices. Front ends, such as the FUSE mount, call two traits:
+//! `Volumes` manages volumes, and `Device` reads and writes one volume.
 //!
-//! Only one node at a time writes a volume: the *holder* of its lease.
+//! A *lease* is the exclusive right to write a volume, and the node that has it is the *holder*. Each lease has a new
+//! *fencing token*, a number by which requests of earlier leases are refused. The blocks of a volume are stored in
+//! files called *chunks*.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,16 +19,17 @@ use crate::volume::{NewVolume, Node, Scope, Snapshot, SnapshotName, Volume};
 /// Offsets and lengths of writes are multiples of this block size.
 pub const BLOCK_BYTES: u64 = 4096;
 
-/// The longest read or write: the largest request of FUSE.
+/// The maximum length of a read or write. It equals the size of the largest FUSE request.
 pub const IO_BYTES_MAX: usize = 1 << 20;
 
-/// The longest request and response of [`Volumes::call_holder`]: the largest write, and its header.
+/// The maximum length of a request or response of [`Volumes::call_holder`]: the largest write plus its header.
 pub const CALL_BYTES_MAX: usize = IO_BYTES_MAX + (64 << 10);
 
 /// The volumes of a node or its cluster.
 ///
-/// No method checks access: the caller does, against [`VolumeName::repository`]. `list` and `inspect` answer within a
-/// second from what this node knows. Without a quorum, changes end with [`Error::Unavailable`] within a second.
+/// No method checks permissions. The caller must check them for [`VolumeName::repository`]. `list` and `inspect` answer
+/// within a second from what this node knows. Without a quorum, changes end with [`Error::Unavailable`] within a
+/// second.
 #[async_trait]
 pub trait Volumes: Send + Sync {
     /// This node.
@@ -38,7 +42,8 @@ pub trait Volumes: Send + Sync {
     /// joins or leaves a cluster.
     fn scope(&self) -> Scope;
 
-    /// Creates a volume, or a clone of a snapshot. A clone shares chunks with other volumes; the rest is copied first.
+    /// Creates a volume, or a clone of a snapshot. A clone shares the chunks that other volumes already have, and the
+    /// remaining chunks are copied first.
     async fn create(&self, volume: NewVolume) -> Result<Volume, Error>;
 
     /// All volumes, sorted by name.
@@ -57,19 +62,20 @@ pub trait Volumes: Send + Sync {
         options: BTreeMap<String, Option<String>>,
     ) -> Result<Volume, Error>;
 
-    /// Removes a volume, but not its snapshots. [`Error::Held`] while a holder is alive, unless `force` ends its lease.
+    /// Removes a volume, but not its snapshots. Fails with [`Error::Held`] while a holder is alive, unless `force` is
+    /// set, which ends the lease.
     async fn remove(&self, name: &VolumeName, force: bool) -> Result<(), Error>;
 
-    /// Takes the lease with a new fencing token, and opens the device with all that was synced.
+    /// Takes the lease with a new fencing token, and opens the device. The device has all writes that were synced.
     ///
-    /// [`Error::Held`] within a second if another node holds it and is alive, or if a device is open on this node. If
-    /// the holder does not answer, this waits for up to 15 seconds until its lease has expired.
+    /// Fails with [`Error::Held`] within a second if another node holds the lease and is alive, or if a device is open
+    /// on this node. If the holder does not answer, this waits for up to 15 seconds until its lease has expired.
     async fn acquire(&self, name: &VolumeName) -> Result<Arc<dyn Device>, Error>;
 
-    /// Opens the device again after a restart of the node, with every write that was answered. Needs no quorum.
+    /// Opens the device again after a restart of the node, with every write that was acknowledged. Needs no quorum.
     ///
-    /// [`Error::LeaseLost`] if the lease with this token has ended. Use it only if the kernel still has the mount;
-    /// after a restart of the machine, use [`Volumes::acquire`]. A lease that is not resumed expires.
+    /// Fails with [`Error::LeaseLost`] if the lease with this token has ended. Use this method only if the kernel still
+    /// has the mount; after a restart of the machine, use [`Volumes::acquire`]. A lease that is not resumed expires.
     async fn resume(&self, name: &VolumeName, token: u64) -> Result<Arc<dyn Device>, Error>;
 
     /// Stores a volume as the artifact `tag` of its repository. Any node may ask, also while the volume is in use. The
@@ -79,8 +85,8 @@ pub trait Volumes: Send + Sync {
     /// The snapshots in the repository of a volume, oldest first. The volume need not exist.
     async fn snapshots(&self, name: &VolumeName) -> Result<Vec<Snapshot>, Error>;
 
-    /// Replaces the blocks of a volume by those of a snapshot. The volume grows if the snapshot is larger.
-    /// [`Error::Held`] while it is in use.
+    /// Replaces the blocks of a volume by those of a snapshot. The volume grows if the snapshot is larger. Fails with
+    /// [`Error::Held`] while the volume is in use.
     async fn restore(&self, name: &VolumeName, snapshot: &SnapshotName) -> Result<Volume, Error>;
 
     /// Sets the service that answers [`Volumes::call_holder`] on this node.
@@ -88,8 +94,8 @@ pub trait Volumes: Send + Sync {
 
     /// Sends a request to the [`HolderService`] of the node that holds the lease with `token`, which may be this node.
     ///
-    /// [`Error::LeaseLost`] if that lease has ended. The request is sent once: after [`Error::Unavailable`] it may or
-    /// may not have been executed. Requests may overtake each other, and are given up after 30 seconds.
+    /// Fails with [`Error::LeaseLost`] if that lease has ended. The request is sent once: after [`Error::Unavailable`]
+    /// it may or may not have been executed. Requests may overtake each other, and are given up after 30 seconds.
     async fn call_holder(&self, name: &VolumeName, token: u64, request: Bytes) -> Result<Bytes, Error>;
 }
 
@@ -102,9 +108,9 @@ pub trait HolderService: Send + Sync {
 
 /// The blocks of a volume, for the holder of its lease. All methods may be called concurrently.
 ///
-/// Calls wait through elections and partitions instead of failing, for up to two minutes. When the node stops they may
-/// end with [`Error::Unavailable`]: leave such a request unanswered, so that the next node gets it again. Dropping the
-/// device keeps the lease for [`Volumes::resume`].
+/// Calls wait through elections and partitions instead of failing, for up to two minutes. When the node stops, calls
+/// may end with [`Error::Unavailable`]. The front end should then leave the kernel's request unanswered, so that the
+/// restarted node receives it again. Dropping the device keeps the lease for [`Volumes::resume`].
 #[async_trait]
 pub trait Device: Send + Sync {
     /// The fencing token of the lease.
@@ -113,13 +119,14 @@ pub trait Device: Send + Sync {
     /// The current size in bytes.
     fn size(&self) -> u64;
 
-    /// Reads up to [`IO_BYTES_MAX`] at any offset; fewer bytes only at the end. What was never written is zero.
+    /// Reads up to [`IO_BYTES_MAX`] at any offset. The result is short only at the end of the volume. Blocks that were
+    /// never written read as zeros.
     async fn read(&self, offset: u64, length: usize) -> Result<Bytes, Error>;
 
     /// Writes up to [`IO_BYTES_MAX`] of whole blocks. Once it returns, the write survives a crash of the process.
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), Error>;
 
-    /// Makes any number of whole blocks read as zeros, and frees their space. Otherwise like a write.
+    /// Makes any number of whole blocks read as zeros, and frees their space. The guarantees are those of a write.
     async fn zero(&self, offset: u64, length: u64) -> Result<(), Error>;
 
     /// Makes all completed writes durable: on this node's disk, or on the disks of a quorum of the cluster.
@@ -128,7 +135,7 @@ pub trait Device: Send + Sync {
     /// Syncs and ends the lease, so that another node can acquire it at once. Later calls fail.
     async fn release(&self) -> Result<(), Error>;
 
-    /// Completes when the device has ended, with the reason: [`Error::LeaseLost`], also after a release, or
-    /// [`Error::Failed`]. It does not complete when the node stops.
+    /// Waits until the device can no longer be used, and returns the reason: [`Error::LeaseLost`] (also after a
+    /// release) or [`Error::Failed`]. It does not return when the node stops.
     async fn lost(&self) -> Error;
 }

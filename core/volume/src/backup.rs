@@ -1,6 +1,12 @@
-//! Backups of volumes. The node *freezes* its volumes: it writes their current state into a directory, with hard links
-//! to their chunks. That directory, a backup and a restored node all have the same layout: a catalog (the list of
-//! volumes) without leases, and a chunk store.
+//! Backups of volumes.
+//!
+//! The node *freezes* its volumes: it writes their current state into a directory, with hard links to their chunks.
+//! That directory, a backup and a restored node all have the same layout: a catalog (the list of volumes) and a chunk
+//! store. Such a catalog has no leases, which are the rights of nodes to write volumes.
+//!
+//! The content of a volume is a tree: a *root* lists *pages*, and each page lists the *chunks* that hold the blocks.
+//! Pages and chunks are files in the chunk store. A *pin* protects files from garbage collection. A *member* is a node
+//! of a cluster.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -27,7 +33,8 @@ use crate::store::{ReadError, Store};
 /// The directory of the frozen states. The subdirectory of each state is locked while it is made or copied.
 const BACKUPS: &str = "backups";
 
-/// A frozen state that is unlocked at two checks this far apart was left by an interrupted backup.
+/// The interval between checks for abandoned frozen states. A state that is unlocked at two consecutive checks was left
+/// behind by an interrupted backup.
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
 /// A backup stops asking other members for the files of a volume after this many failures, each of which takes time.
@@ -36,12 +43,14 @@ const FETCH_FAILURES_MAX: usize = 3;
 /// The maximum number of volumes that a warning names.
 const NAMES_MAX: usize = 5;
 
-/// The file in a backup that keeps the catalog of the last complete run, as long as later runs have left something out.
+/// The file in a backup that keeps the catalog of the last complete run. The file is kept until another run is
+/// complete.
 const PREVIOUS_FILE: &str = "catalog.previous";
 
 #[async_trait]
 impl VolumeStorage for Engine {
     fn sizes(&self) -> Vec<VolumeSize> {
+        // Exports are the snapshots that are being made. They may use more space than the catalog shows.
         let exports: Vec<_> = self.exports.lock().iter().filter_map(Weak::upgrade).collect();
         let size = |(name, entry): (&VolumeName, &CatalogEntry)| VolumeSize {
             repository: name.repository(),
@@ -93,7 +102,7 @@ impl Engine {
         let storage = &self.storage;
         let runtime = &self.storage.runtime;
         let mut result = FrozenVolumes::default();
-        // A member without a quorum is backed up as it is.
+        // Without a quorum, this member cannot catch up with the cluster, so the backup has the state that it knows.
         let has_quorum = storage.catch_up().await.is_ok();
         let live = storage.state.borrow().catalog().clone();
         if !has_quorum
@@ -102,6 +111,7 @@ impl Engine {
             let why = "this member has no quorum, so it cannot tell whether there are any that it lacks";
             result.left_out.push(("the latest changes of volumes".to_owned(), why.to_owned()));
         } else if live.volumes.is_empty() && live.signers.is_empty() {
+            // There is nothing to back up: neither volumes nor trusted keys of snapshot signers.
             return Ok(result);
         }
         let directory = storage.settings.directory.join(BACKUPS).join(hex_id(&*runtime.entropy, 8));
@@ -119,6 +129,7 @@ impl Engine {
                 Ok(entry) => {
                     catalog.volumes.insert(name, entry);
                 }
+                // The volume was removed in the meantime.
                 Err(Error::Unknown(_)) => {}
                 Err(error) => result.left_out.push((format!("the volume {name}"), error.to_string())),
             }
@@ -142,7 +153,8 @@ impl Engine {
         let storage = &self.storage;
         let (entry, root, _pins) = match self.freeze(name).await {
             Ok((entry, root, pins)) => (entry, root, Vec::from(pins)),
-            // Fall back to the last checkpoint: it too is a state that a power cut could have left.
+            // Fall back to the last checkpoint, which is the root in the catalog. That is also a state that a power cut
+            // could have left.
             Err(error) => {
                 let (entry, pin) = storage.pinned_entry(name)?;
                 left_out.push((format!("the latest writes of the volume {name}"), error.to_string()));
@@ -150,6 +162,7 @@ impl Engine {
                 (entry, root, vec![pin])
             }
         };
+        // If files of this root are missing, fall back to the last root whose files were all on this member.
         if !self.link_root(&root, frozen).await?
             && let Some((earlier, _pin)) = storage.earlier_whole_root(&entry).await
             && self.link_root(&earlier, frozen).await?
@@ -161,7 +174,8 @@ impl Engine {
         Ok(CatalogEntry::new(entry.volume, root))
     }
 
-    /// Links the files of a pinned root. Returns whether all were there.
+    /// Links the files of a pinned root into `frozen`, and fetches missing files first. Returns whether all files were
+    /// available.
     async fn link_root(&self, root: &Root, frozen: &Arc<Store>) -> Result<bool, Error> {
         let storage = &self.storage;
         let mut failures = 0;
@@ -216,7 +230,7 @@ impl Storage {
     }
 }
 
-/// Keeps the node from removing frozen volumes until the result is dropped.
+/// Locks the directory of a frozen state, so that the node does not remove it. Dropping the result unlocks it.
 ///
 /// # Errors
 /// If the frozen volumes are gone, or stay locked.
@@ -254,7 +268,7 @@ pub struct Copied {
     pub volumes: u64,
     /// The bytes of their chunks.
     pub bytes: u64,
-    /// The bytes that the destination did not have.
+    /// The bytes that were copied because the destination did not have them.
     pub copied_bytes: u64,
     /// The files that could not be read, and why.
     pub left_out: Vec<(String, String)>,
@@ -269,7 +283,7 @@ pub struct Origin {
     pub state: State,
 }
 
-/// A state of the volumes in a directory. All states share its chunks.
+/// A state of the volumes in a directory. All states share the chunks of that directory.
 #[derive(Clone, Debug)]
 pub enum State {
     /// The current state. Only a backup has other states.
@@ -304,8 +318,10 @@ pub fn keep_state(disk: &dyn Disk, from: &Origin, to: &Path) -> Result<(), Error
     Ok(write_file_durable(disk, &to.join(CATALOG_FILE), &catalog.encode(), true)?)
 }
 
-/// Copies frozen volumes to a backup, or those of a backup to a new node. Nothing is removed, and the new catalog takes
-/// effect last. With `quick`, files that `to` has are not verified. Blocks.
+/// Copies frozen volumes to a backup, or the volumes of a backup to a new node. Blocks.
+///
+/// No chunk is removed, and the catalog is replaced last. With `quick`, the chunks that `to` already has are not
+/// verified. `from` is `None` if there are no volumes to copy.
 ///
 /// # Errors
 /// If the catalog cannot be read, or `to` cannot be written.
@@ -319,6 +335,7 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
         return Ok(copied);
     }
     let catalog = catalog.unwrap_or_default();
+    // Without `from` the catalog is empty, so `source` is never read and `to` is only a placeholder.
     let source = Store::new(disk.clone(), from.map_or(to, |from| &from.directory));
     let target = Store::new(disk.clone(), to);
     target.remove_unfinished_and_list()?;
@@ -355,7 +372,7 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
         copied.bytes += entry.base.root.used;
     }
 
-    // Replace the catalog. The old one becomes the previous state, unless there is one already.
+    // Replace the catalog. The old catalog becomes the previous state, unless a previous state already exists.
     target.sync()?;
     create_dir_durable(&**disk, to)?;
     let path = to.join(CATALOG_FILE);
@@ -373,9 +390,10 @@ pub fn has_previous(disk: &dyn Disk, backup: &Path) -> bool {
     disk.stat(&backup.join(PREVIOUS_FILE)).is_ok()
 }
 
-/// Removes the files of a backup that neither its catalog nor the `kept` directories of [`keep_state`] need. Blocks.
+/// Removes the unused files of a backup. A file is in use if the backup's catalog needs it, or a state that
+/// [`keep_state`] wrote to one of the `kept` directories. Blocks.
 ///
-/// Unless the backup `is_complete`, its last complete state is kept too.
+/// If `is_complete` is false, the latest run left something out, so the last complete state is kept too.
 pub fn remove_earlier(
     disk: &Arc<dyn Disk>,
     backup: &Path,

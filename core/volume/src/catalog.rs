@@ -2,7 +2,14 @@
 //! on these commands, so nothing here reads a clock or a disk.
 //!
 //! The content of a volume is its *base* (the compacted blocks, described by a *root*) plus its *tail* (the replicated
-//! writes since then).
+//! writes since then). Writes are numbered *records*. A root lists *pages*, and pages list the *chunks*, the files that
+//! hold the blocks. A *checkpoint* replaces the base by a newer one.
+//!
+//! A *lease* is the right to write a volume, and the node that has it is the *holder*. The holder first writes its
+//! records to a *log* on its own disk. Each lease has a new fencing *token*. Another node that wants the lease
+//! *challenges* the holder, and may take over if the holder does not renew the lease in time.
+//!
+//! A command may come with *raw bytes*, a binary payload that is sent next to it.
 //!
 //! A command may be applied twice, because it is sent again when its outcome is unknown. The second time it is refused
 //! or changes nothing.
@@ -20,8 +27,8 @@ use crate::{envelope, record};
 /// The number of volumes is limited because the catalog is kept in memory, and is written and sent as a whole.
 pub(crate) const VOLUMES_MAX: usize = 1_000;
 
-/// The open records of a tail are sealed into a file at this size, or when the open records of all volumes together
-/// reach eight times this size.
+/// The newest records of a tail are *open*: they are kept in memory. They are *sealed* (moved into a file) when they
+/// reach this size, or when those of all volumes reach eight times this size.
 const SEAL_BYTES: usize = 1 << 20;
 
 /// The compacted state of a volume.
@@ -30,13 +37,14 @@ pub(crate) struct Base {
     pub(crate) root: Root,
     /// The sequence number of the last record that the root contains.
     pub(crate) sequence: u64,
-    /// How often the root was replaced since that record, by one with the same content and fewer patches.
+    /// The number of merges since that record. A merge replaces the root by one with the same content but fewer
+    /// *patches*, which are small changes stored apart from their chunks.
     #[serde(default)]
     pub(crate) merges: u64,
 }
 
 impl Base {
-    /// Grows with each checkpoint.
+    /// The version of this base, which grows with each checkpoint.
     pub(crate) const fn version(&self) -> (u64, u64) {
         (self.sequence, self.merges)
     }
@@ -47,7 +55,7 @@ impl Base {
 pub(crate) struct Tail {
     /// The sequence number of the last record. Never less than that of the base.
     pub(crate) end: u64,
-    /// Files of the chunk store with the earlier records, and the last record of each.
+    /// The files in the chunk store that hold the earlier records, each with the sequence number of its last record.
     pub(crate) sealed: Vec<(ChunkId, u64)>,
     /// The records after the sealed files, which are kept in memory.
     #[serde(skip)]
@@ -61,13 +69,14 @@ pub(crate) struct Lease {
     pub(crate) node: Node,
     /// The id of the node in its cluster.
     pub(crate) member: Option<u64>,
-    /// The first token of the consecutive leases of this node. They share one log.
+    /// The token of the first lease in this node's current run of consecutive leases. These leases share one log.
     pub(crate) since: u64,
-    /// Synced writes may be only in that log, because they were made without a cluster.
+    /// Whether some synced writes may exist only in the holder's log, because they were made without a cluster.
     pub(crate) is_local: bool,
-    /// The holder writes no more and only compacts. Any node may take the lease.
+    /// Whether the holder has stopped writing and only compacts its log. Another node may then take the lease, unless
+    /// it is local.
     pub(crate) is_released: bool,
-    /// Another node wants the lease, and the holder has not renewed it since.
+    /// The number of the pending challenge, if another node wants the lease and the holder has not renewed it since.
     pub(crate) challenge: Option<u64>,
 }
 
@@ -108,8 +117,10 @@ pub(crate) struct Fence {
     pub(crate) token: u64,
 }
 
-/// A node's request to end the lease that `fence` names. It is granted if there is no lease, if the lease is released
-/// or the node's own, or if `challenge` has expired.
+/// A node's request to end the lease that `fence` names.
+///
+/// The request is granted if there is no lease, or if the lease is the node's own. Another node's lease must not be
+/// local, and must either be released or still have the challenge that the claim names.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) fence: Fence,
@@ -123,15 +134,15 @@ pub(crate) struct Claim {
 pub(crate) enum Command {
     /// Changes nothing. Once it is applied, this node has applied all earlier commands.
     Nothing,
-    /// Protects the chunks of a root from garbage collection while they are copied to a quorum. A command that sets a
-    /// root needs this first.
+    /// Protects the chunks of a root from garbage collection while they are copied to a quorum. A root must be *staged*
+    /// in this way before another command can set it.
     Stage {
         name: VolumeName,
         root: Root,
         fence: Option<Fence>,
         at_ms: u64,
     },
-    /// Gives up a root that was staged at this time.
+    /// Gives up the volume's staged root, if it was staged at `at_ms`.
     Unstage {
         name: VolumeName,
         at_ms: u64,
@@ -171,10 +182,13 @@ pub(crate) enum Command {
     },
     /// Adds the records in the raw bytes to the tail.
     Append(Fence),
+    /// Replaces the base by a newer one, and drops the records of the tail that the new base contains.
     Checkpoint {
         fence: Fence,
         base: Base,
-        /// The version of the base from which the new base was made. The two share files, which members keep only while
+        /// The version of the base from which the new base was made.
+        ///
+        /// That base must still be current, because the two bases share files, and members keep those files only while
         /// the old base is current. Earlier releases ignore this field and [`Base::merges`].
         #[serde(default)]
         after: Option<(u64, u64)>,
@@ -186,7 +200,7 @@ pub(crate) enum Command {
     Trust {
         key: String,
     },
-    /// Adds the volumes that a node had before it founded the cluster. Its catalog is in the raw bytes.
+    /// Adds the volumes that a node had before it founded the cluster. The node's own catalog is in the raw bytes.
     Import {
         node: String,
     },
@@ -210,7 +224,7 @@ pub enum Refusal {
     TooMany,
     /// The options and labels are too long.
     TooLong,
-    /// The volume is larger already.
+    /// The requested size is smaller than the volume.
     Smaller,
 }
 
@@ -223,16 +237,17 @@ pub(crate) struct Catalog {
     pub(crate) volumes: BTreeMap<VolumeName, CatalogEntry>,
     /// The last number that was given to a lease or a challenge.
     pub(crate) counter: u64,
-    /// Roots with the time of their staging.
+    /// The staged root of each volume, with the time of its staging in milliseconds since 1970.
     pub(crate) staged: BTreeMap<VolumeName, (Root, u64)>,
     /// The public keys of the nodes that have made snapshots.
     pub(crate) signers: BTreeSet<String>,
     /// The ids of the nodes whose own catalog was imported.
     pub(crate) imported: BTreeSet<String>,
-    /// Set in the saved state of a member that keeps the files of that state. Earlier releases did not.
+    /// Set when a member saves this catalog, to say that the member also keeps the files that the saved catalog refers
+    /// to. Earlier releases did not keep them.
     #[serde(default)]
     pub(crate) keeps_files: bool,
-    /// Whether a checkpoint was made that may have patches (see `page`). From then on, all members must be able to read
+    /// Whether any checkpoint so far may have contained patches. From then on, all members must be able to read
     /// patches.
     #[serde(default)]
     pub(crate) has_patches: bool,
@@ -240,7 +255,7 @@ pub(crate) struct Catalog {
 
 /// Whether the options and labels of a volume are within their limit.
 fn has_short_labels(volume: &Volume) -> bool {
-    // Each pair costs some bytes beyond its text.
+    // Count 8 bytes of overhead for each pair.
     let pairs = volume.options.iter().chain(&volume.labels);
     pairs.map(|(key, value)| key.len() + value.len() + 8).sum::<usize>() <= LABEL_BYTES_MAX
 }
@@ -267,7 +282,7 @@ impl Catalog {
         Some(catalog)
     }
 
-    /// The volume whose lease has this token.
+    /// The volume that `fence` names, if it has a lease with the fence's token.
     pub(crate) fn leased(&self, fence: &Fence) -> Option<&CatalogEntry> {
         let is_current = |entry: &&CatalogEntry| entry.volume.id == fence.id && entry.token == fence.token;
         self.volumes.get(&fence.name).filter(is_current).filter(|entry| entry.lease.is_some())
@@ -292,6 +307,7 @@ impl Catalog {
         let Some(lease) = entry.lease.as_ref().filter(|lease| lease.node.id != claim.node.id) else {
             return Ok(());
         };
+        // The claiming node names a challenge only after it has waited for the holder to renew the lease.
         let has_expired = lease.challenge.is_some() && lease.challenge == claim.challenge;
         require(!lease.is_local && (lease.is_released || has_expired), Refusal::Held)
     }
@@ -422,7 +438,8 @@ impl Catalog {
         self.signers.extend(other.signers);
         self.has_patches |= other.has_patches;
         for (name, mut entry) in other.volumes {
-            // Another member has taken the name since the cluster was founded. Keep both volumes by renaming this one.
+            // If another member has taken the name since the cluster was founded, keep both volumes by renaming this
+            // one.
             if self.volumes.contains_key(&name)
                 && let Ok(free) = VolumeName::parse(&format!("{:.90}-{}", name.as_str(), entry.volume.id))
             {
@@ -432,7 +449,7 @@ impl Catalog {
         }
     }
 
-    /// The open records of a volume, if they are to become a file now.
+    /// The open records of a volume, if they are due to be sealed.
     pub(crate) fn due_to_seal(&self, name: &VolumeName) -> Option<Vec<Bytes>> {
         let tail = &self.volumes.get(name)?.tail;
         let total_open_bytes: usize = self.volumes.values().map(|entry| entry.tail.open_bytes).sum();
@@ -477,7 +494,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Drops the parts that have only records up to `sequence`.
+    /// Drops each sealed file that has no record after `sequence`. Drops the open records too, if none of them is after
+    /// `sequence`.
     fn trim(&mut self, sequence: u64) {
         self.sealed.retain(|(_, last)| *last > sequence);
         if self.end <= sequence {

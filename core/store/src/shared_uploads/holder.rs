@@ -1,4 +1,5 @@
-//! The holder's side of a shared upload: answers the requests of other nodes about uploads that began on this node.
+//! Answers the requests of other nodes about uploads that began on this node. This node is the *holder* of such an
+//! upload: it keeps the bytes, even if the client's later requests reach other nodes.
 
 use std::io;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::blob_store::BlobStore;
 use crate::error::StoreError;
 use crate::upload::{UploadId, UploadWriter};
 
-/// How long the client of another node may pause. That node closes the connection when the client is gone.
+/// How long a client may pause while another node forwards its upload. The limit can be long, because that node closes
+/// the connection when the client is gone.
 const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Answers a request with the store `local`. Without a store, the upload is reported as unknown.
@@ -46,7 +48,8 @@ async fn refuse(stream: &mut impl Connection, error: StoreError) -> io::Result<(
     message::send(stream, &UploadResponse::UploadFailed(error.into())).await
 }
 
-/// Appends what another node receives from its client.
+/// Appends the bytes that another node forwards from its client. They arrive as length-prefixed pieces, and an empty
+/// piece marks the end.
 async fn receive(
     mut writer: Box<dyn UploadWriter>,
     clock: &dyn Clock,

@@ -1,9 +1,10 @@
-//! The messages about an upload between two nodes.
+//! The messages that two nodes exchange when a client continues an upload on a node that does not have it.
 //!
 //! ```text
 //! length u32 | length of the header u32 | header, JSON
 //! ```
-//! Integers are little-endian. These are messages of a cluster too, so names and layout must not change.
+//! Integers are little-endian. The first length counts all bytes after it. The header is the whole message. The
+//! protocol of a cluster includes these messages, so their names and layout must not change.
 
 use std::io;
 
@@ -15,18 +16,19 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::error::StoreError;
 use crate::upload::{UploadId, UploadStatus};
 
-/// The maximum length of a message, which has an id or the text of an error.
+/// The maximum length of a message, which carries little more than an id or the text of an error.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// A request to the node that has an upload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UploadRequest {
-    /// Appends to the upload. The response is followed by length-prefixed pieces; an empty piece ends them.
+    /// Appends to the upload. After the response, the requesting node sends length-prefixed pieces. An empty piece
+    /// marks the end.
     #[serde(rename = "write_upload")]
     Write {
         /// The upload.
         id: String,
-        /// The length that the upload must have.
+        /// The length that the upload must have before the write; `None` accepts any length.
         at: Option<u64>,
     },
     /// Asks for the bytes of the upload, which follow the response.
@@ -64,7 +66,7 @@ impl UploadRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum UploadResponse {
-    /// The size of the upload; `None` if it is not here.
+    /// The size of the upload; `None` if the responding node does not have the upload.
     Blob {
         size: Option<u64>,
     },
@@ -89,7 +91,8 @@ pub(super) async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + 
     Ok(serde_json::from_slice(&bytes[4..])?)
 }
 
-/// The status of an upload, as nodes tell it to each other.
+/// The status of an upload, in the form that nodes exchange. `subject` is the user who began the upload, and `hint` is
+/// the digest algorithm that the client announced.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HeldUpload {
     repository: String,
@@ -105,7 +108,9 @@ pub struct HeldUpload {
 #[serde(rename_all = "snake_case")]
 pub(super) enum UploadProblem {
     Unknown,
+    /// Another request has taken over the upload.
     Fenced,
+    /// The write does not begin at the end of the upload, which has `held` bytes.
     Offset { held: u64 },
     TooLarge { limit: u64 },
     DiskFull,
@@ -132,7 +137,7 @@ impl From<UploadProblem> for StoreError {
             UploadProblem::Fenced => Self::Fenced,
             UploadProblem::Offset { held } => Self::OffsetMismatch { held },
             UploadProblem::TooLarge { limit } => Self::TooLarge { limit },
-            // Not `DiskFull`, which would be blamed on this node.
+            // Do not return `DiskFull`, because that error would blame the disk of this node.
             UploadProblem::DiskFull => Self::Refused(
                 "the disk of the registry is full on the member where this upload began: `dockless du` there shows what \
                  takes the space"

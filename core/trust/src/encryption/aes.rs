@@ -1,4 +1,5 @@
-//! The modes of AES that protect key packets. The length of the key selects AES-128, AES-192 or AES-256.
+//! The modes of AES that protect key packets, which are the encrypted copies of a layer's key. The length of the key
+//! selects AES-128, AES-192 or AES-256.
 
 use aes_kw::{KekAes128, KekAes192, KekAes256};
 use aws_lc_rs::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -7,7 +8,7 @@ use aws_lc_rs::cipher::{self, DecryptionContext, PaddedBlockDecryptingKey, Unbou
 /// The length of a GCM tag, which follows the ciphertext.
 pub(super) const TAG_BYTES: usize = 16;
 
-/// What key wrapping (RFC 3394) adds to a key.
+/// The number of bytes that key wrapping (RFC 3394) adds to a key.
 const WRAP_BYTES: usize = 8;
 
 fn gcm(key: &[u8], nonce: &[u8]) -> Option<(LessSafeKey, Nonce)> {
@@ -40,7 +41,8 @@ pub(super) fn open_cbc(key: &[u8], iv: &[u8], ciphertext: &[u8]) -> Option<Vec<u
     Some(key.decrypt(&mut ciphertext.to_vec(), context).ok()?.to_vec())
 }
 
-/// Wraps `key` with `wrapping`. AWS-LC has no key wrapping with AES-192.
+/// Encrypts `key` with the key `wrapping`. This uses the crate `aes_kw`, because AWS-LC has no key wrapping with
+/// AES-192.
 pub(super) fn wrap_key(wrapping: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     let mut wrapped = vec![0; key.len() + WRAP_BYTES];
     let done = match wrapping.len() {

@@ -1,4 +1,7 @@
 //! The cipher of layers: AES-256 in counter mode, and HMAC-SHA256 of the ciphertext with the same key.
+//!
+//! The OCIcrypt format describes an encrypted layer with two JSON objects. The *private options* hold the layer's key,
+//! and are stored encrypted in *key packets*. The *public options* are an unencrypted annotation of the layer.
 
 use aws_lc_rs::cipher::{AES_256, EncryptingKey, EncryptionContext, UnboundCipherKey};
 use aws_lc_rs::hmac;
@@ -17,6 +20,7 @@ pub struct LayerKey {
     key: [u8; 32],
     /// The first counter block.
     nonce: [u8; BLOCK_BYTES],
+    /// The digest of the plain layer, if the key packet states it.
     digest: Option<Digest>,
 }
 
@@ -26,8 +30,8 @@ impl LayerKey {
         Self { key: random(), nonce: random(), digest: Some(plain) }
     }
 
-    /// Reads the content of a key packet. `public_nonce` counts only if the packet has none: anybody can change the
-    /// public options, and the HMAC does not cover the nonce.
+    /// Reads the content of a key packet. `public_nonce` is used only if the packet has no nonce, because anybody can
+    /// change the public options, and the HMAC does not cover the nonce.
     pub(super) fn parse(options: &[u8], public_nonce: Option<[u8; BLOCK_BYTES]>) -> Option<Self> {
         let options: Value = serde_json::from_slice(options).ok()?;
         let nonce = match &options["cipheroptions"]["nonce"] {
@@ -51,7 +55,7 @@ impl LayerKey {
             .into_bytes()
     }
 
-    /// The digest that the writer stated for the plain layer.
+    /// The digest of the plain layer, as stated by the tool that encrypted it.
     pub(super) fn digest(&self) -> Option<&Digest> {
         self.digest.as_ref()
     }
@@ -82,11 +86,11 @@ impl LayerKey {
             .expect("the key and the counter have the sizes of AES-256");
     }
 
-    /// An independent key for data that must be as secret as the layer.
+    /// Derives an independent key, for data that must be as secret as the layer.
     #[must_use]
     pub fn derive(&self, purpose: &[u8]) -> Self {
-        // Hash the layer's key instead of using it as the HMAC key: it also authenticates the ciphertext, which an
-        // attacker may choose.
+        // Do not use the layer's key directly as the HMAC key, because it also authenticates the ciphertext, which an
+        // attacker may choose. The input here is longer than a SHA-256 block, so HMAC hashes it first.
         let key = hmac::Key::new(
             hmac::HMAC_SHA256,
             &[b"dockless derived key", &self.key[..], &self.nonce].concat(),
@@ -101,7 +105,7 @@ impl LayerKey {
         tag.as_ref().try_into().expect("the length of SHA-256")
     }
 
-    /// Whether `tag` is the HMAC of `bytes`, in constant time.
+    /// Whether `tag` is the HMAC of `bytes`. The comparison takes constant time.
     pub fn has_authenticated(&self, bytes: &[u8], tag: &[u8]) -> bool {
         hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, &self.key), bytes, tag).is_ok()
     }

@@ -57,7 +57,7 @@ pub(super) fn set(object: &str, name: &str, value: &str) -> Option<String> {
     Some(format!("{}{comma}{}:{value}{}", &object[..at], string(name), &object[at..]))
 }
 
-/// The object without the members for which `is_removed` holds.
+/// The object without the members whose names `is_removed` selects.
 pub(super) fn remove(object: &str, is_removed: impl Fn(&str) -> bool) -> Option<String> {
     let Members(members) = serde_json::from_str(object).ok()?;
     let items =
@@ -65,14 +65,18 @@ pub(super) fn remove(object: &str, is_removed: impl Fn(&str) -> bool) -> Option<
     join(object, object.find('{')? + 1, items)
 }
 
-/// The array with each element replaced by the result of `edit`, or removed if that is `Some(None)`.
+/// Edits each element of an array. `edit` gets the element's index and text. It returns `Some(Some(text))` to replace
+/// the element, `Some(None)` to remove it, or `None` to fail.
 pub(super) fn map(array: &str, edit: impl Fn(usize, &str) -> Option<Option<String>>) -> Option<String> {
     let elements: Vec<&RawValue> = serde_json::from_str(array).ok()?;
     let items = elements.iter().enumerate().map(|(at, old)| Some((*old, edit(at, old.get())?)));
     join(array, array.find('[')? + 1, items.collect::<Option<Vec<_>>>()?)
 }
 
-/// Rewrites an object or array whose items begin at `at`. Each remaining item keeps the text before its value.
+/// Rewrites an object or array whose items begin at `at`.
+///
+/// `items` pairs each old value with its new text, or with `None` to remove the item. Each remaining item keeps the
+/// text before its value: the comma, the white space and the member's name.
 fn join<'a>(
     text: &str,
     mut at: usize,

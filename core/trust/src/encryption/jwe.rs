@@ -1,4 +1,7 @@
 //! Key packets as JSON Web Encryption (RFC 7516 and 7518), in the JSON serialisation.
+//!
+//! A *key packet* carries the key of an encrypted layer as its content. The content is encrypted with a random *content
+//! key*, and the content key is encrypted (*wrapped*) for each recipient.
 
 use aws_lc_rs::kdf::{SskdfDigestAlgorithmId, get_sskdf_digest_algorithm, sskdf_digest};
 use aws_lc_rs::rsa::{
@@ -16,7 +19,7 @@ use crate::keys::{KeyError, KeyKind, PrivateKey, PublicKey};
 #[derive(Clone, Copy)]
 enum Algorithm {
     Rsa(&'static OaepAlgorithm),
-    /// Key agreement, which gives a wrapping key of this length.
+    /// Key agreement, which gives a wrapping key of this many bytes.
     Ecdh(usize),
 }
 
@@ -33,7 +36,7 @@ impl Algorithm {
     }
 }
 
-/// A public key with the algorithm for it.
+/// A public key, and the algorithm with which the content key is wrapped for it.
 pub(super) struct Recipient {
     key: PublicKey,
     algorithm: String,
@@ -94,11 +97,12 @@ impl Recipient {
     }
 }
 
-/// A packet with `content` for all recipients.
+/// Builds a packet in which `content` is encrypted for all recipients.
 pub(super) fn seal(recipients: &[Recipient], content: &[u8]) -> Option<Vec<u8>> {
     let key = random::<32>();
     let iv = random::<12>();
     let wrapped = recipients.iter().map(|recipient| recipient.wrap(&key)).collect::<Option<Vec<_>>>()?;
+    // A single recipient gets the flattened form of JWE, and several recipients get the general form.
     let (mut protected, mut packet) = match &wrapped[..] {
         [(header, key)] => (header.clone(), json!({ "encrypted_key": encode(key) })),
         several => {
@@ -145,7 +149,8 @@ pub(super) fn describe(packet: &[u8]) -> Option<Vec<String>> {
     Some(recipients(&parse(packet)?)?.iter().map(describe).collect())
 }
 
-/// Reads a packet. The limit leaves room for the largest keys, and bounds the copies of the shared header.
+/// Reads a packet. The size limit of 2 KiB per recipient leaves room for the largest keys. It also bounds memory use,
+/// because the shared header is copied for each recipient.
 fn parse(packet: &[u8]) -> Option<Value> {
     if packet.len() > RECIPIENTS_MAX * 2048 {
         return None;
@@ -159,6 +164,7 @@ fn recipients(packet: &Value) -> Option<Vec<(Value, Vec<u8>)>> {
         Value::Null => Value::Null,
         protected => serde_json::from_slice(&decode(protected)?).ok()?,
     };
+    // In the flattened form, the packet itself is the entry of its only recipient.
     let entries = packet["recipients"].as_array().map_or(std::slice::from_ref(packet), Vec::as_slice);
     let recipient = |entry: &Value| {
         let parts = [&entry["header"], &packet["unprotected"], &protected].map(Value::as_object);
@@ -211,6 +217,7 @@ fn agree(
 }
 
 fn open_content(packet: &Value, header: &Value, key: &[u8]) -> Option<Vec<u8>> {
+    // Compression and critical extensions are not supported.
     if !header["zip"].is_null() || !header["crit"].is_null() {
         return None;
     }
@@ -230,6 +237,7 @@ fn open_content(packet: &Value, header: &Value, key: &[u8]) -> Option<Vec<u8>> {
         ("A256CBC-HS512", 64) => hmac::HMAC_SHA512,
         _ => return None,
     };
+    // CBC with HMAC (RFC 7518, section 5.2): the first half of the key authenticates, and the second half decrypts.
     let (mac_key, key) = key.split_at(key.len() / 2);
     let bits = (additional.len() as u64 * 8).to_be_bytes();
     let expected =

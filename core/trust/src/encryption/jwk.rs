@@ -11,7 +11,7 @@ use crate::der::{self, BIT_STRING, OID, SEQUENCE};
 use crate::keys::{KeyError, KeyKind, PrivateKey, PublicKey};
 use crate::text;
 
-/// The identifier of keys on elliptic curves (RFC 5480).
+/// The object identifier of elliptic-curve public keys (RFC 5480).
 const EC_PUBLIC_KEY: &[u8] = b"\x2a\x86\x48\xce\x3d\x02\x01";
 
 pub(super) struct Curve {
@@ -51,7 +51,7 @@ impl Curve {
         CURVES.iter().find(|curve| jwk["crv"] == curve.name)
     }
 
-    /// The JWK of an uncompressed point.
+    /// The JWK of an uncompressed point, which consists of the byte 4 and the two coordinates.
     pub(super) fn jwk(&self, point: &[u8]) -> Option<Value> {
         let (x, y) = point.get(1..)?.split_at(point.len() / 2);
         Some(json!({ "kty": "EC", "crv": self.name, "x": encode(x), "y": encode(y) }))
@@ -67,7 +67,7 @@ pub(super) fn decode(value: &Value) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD_INDIFFERENT.decode(value.as_str()?).ok()
 }
 
-/// The key in a file with one JWK, or with a set of one; `None` if the file is not JSON.
+/// Reads the JWK of a file, which may also hold a JWK set with exactly one key. Returns `None` if the file is not JSON.
 pub(super) fn parse(file: &[u8]) -> Result<Option<Value>, KeyError> {
     let text = text::decode(file);
     if !text.trim_start().starts_with('{') {
@@ -90,6 +90,7 @@ pub(super) fn public_key(jwk: &Value) -> Result<PublicKey, KeyError> {
         }
         "EC" => {
             let oids = [EC_PUBLIC_KEY, Curve::named_in(jwk)?.oid].map(|oid| der::encode(OID, &[oid]));
+            // 0 is the number of unused bits in the BIT STRING, and 4 marks an uncompressed point.
             let point = der::encode(BIT_STRING, &[&[0, 4], &decode(&jwk["x"])?, &decode(&jwk["y"])?]);
             Some(der::encode(SEQUENCE, &[&der::encode(SEQUENCE, &[&oids[0], &oids[1]]), &point]))
         }
@@ -99,6 +100,7 @@ pub(super) fn public_key(jwk: &Value) -> Result<PublicKey, KeyError> {
 }
 
 pub(super) fn private_key(jwk: &Value) -> Result<PrivateKey, KeyError> {
+    // Only a private key has the member `d`. Without it, the file has either a damaged key or a public key.
     if jwk["d"].is_null() {
         public_key(jwk)?;
         return Err(KeyError::Invalid("holds a public key, but a private key is needed".to_owned()));
@@ -118,7 +120,7 @@ pub(super) fn private_key(jwk: &Value) -> Result<PrivateKey, KeyError> {
 }
 
 fn rsa_public(jwk: &Value) -> Option<PublicKeyComponents<Vec<u8>>> {
-    // Strip leading zeros: some libraries write the sign byte of DER.
+    // Strip leading zeros: some libraries prepend a zero byte, as DER does to mark a number as positive.
     let number = |name: &str| Some(decode(&jwk[name])?.into_iter().skip_while(|byte| *byte == 0).collect());
     Some(PublicKeyComponents { n: number("n")?, e: number("e")? })
 }

@@ -1,4 +1,7 @@
-//! The keys of a user: public ones to encrypt for, and private ones to decrypt with.
+//! The keys of a user: public keys for encrypting images, and private keys for decrypting them.
+//!
+//! Each layer has its own key. The layer's annotations carry encrypted copies of that key, called *key packets*. A *key
+//! provider* is an external program or service that makes and opens such packets.
 
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -6,7 +9,7 @@ use super::layer::Packet;
 use super::{EncryptedLayer, EncryptionError, LayerKey, Provider, RECIPIENTS_MAX, jwe, jwk, openpgp, pkcs7};
 use crate::keys::{Certificate, KeyError, KeyKind, PrivateKey};
 
-/// The public keys and key providers for which an image is encrypted. Times are in seconds since 1970.
+/// The public keys and key providers for which an image is encrypted. The methods take `now` in seconds since 1970.
 #[derive(Default)]
 pub struct Recipients {
     jwe: Vec<jwe::Recipient>,

@@ -1,4 +1,5 @@
-//! The descriptor of an encrypted layer: its media type, and the annotations with the HMAC and the key packets.
+//! The descriptor of an encrypted layer: its media type, and the annotations with the HMAC and the key packets. A *key
+//! packet* is a copy of the layer's key that is encrypted for some recipients.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine as _;
@@ -11,16 +12,20 @@ use super::cipher::{LayerKey, Mac, decode};
 use super::{EncryptionError, jwe, openpgp, pkcs7};
 
 const SUFFIX: &str = "+encrypted";
+/// The prefix of all annotations that encryption adds.
 const ANNOTATIONS: &str = "org.opencontainers.image.enc.";
+/// The annotation that states the cipher and the HMAC, as JSON in base64.
 const PUBLIC_OPTIONS: &str = "org.opencontainers.image.enc.pubopts";
+/// The prefix of the annotations with key packets. The name ends with the scheme, and the value is a comma-separated
+/// list of packets in base64.
 const KEYS: &str = "org.opencontainers.image.enc.keys.";
 const CIPHER: &str = "AES_256_CTR_HMAC_SHA256";
 
-/// The most key packets of a layer. Each run of an encryption tool adds one packet per scheme, and opening a packet may
-/// start a key provider.
+/// The maximum number of key packets of a layer. Each run of an encryption tool adds one packet per scheme, and opening
+/// a packet may start an external program (a key provider).
 const PACKETS_MAX: usize = 64;
 
-/// The most recipients that an error names.
+/// The maximum number of recipients that an error names.
 const NAMED_MAX: usize = 5;
 
 /// Whether a layer of this media type is encrypted.
@@ -102,7 +107,8 @@ impl EncryptedLayer {
         Ok(Some(Self { descriptor: descriptor.clone(), hmac, public_nonce, packets }))
     }
 
-    /// The layer `plain` after encryption, without recipients. `digest` and `mac` are those of the ciphertext.
+    /// Describes the layer `plain` after encryption. The result has no key packets yet. `digest` and `mac` are those of
+    /// the ciphertext.
     pub fn new(plain: &Descriptor, media_type: String, digest: Digest, mac: Mac) -> Self {
         let hmac: [u8; 32] = mac.finish().as_ref().try_into().expect("the length of SHA-256");
         let options =
@@ -136,12 +142,12 @@ impl EncryptedLayer {
         &self.descriptor
     }
 
-    /// The HMAC that its annotations state.
+    /// The HMAC that the layer's annotations state.
     pub fn hmac(&self) -> [u8; 32] {
         self.hmac
     }
 
-    /// The descriptor of the decrypted layer, which has this digest.
+    /// The descriptor of the decrypted layer. `digest` is the digest of the decrypted bytes.
     pub fn decrypted(&self, digest: Digest) -> Descriptor {
         let media_type = self.plain_type().to_owned();
         Descriptor { media_type, digest, ..without_keys(&self.descriptor) }
@@ -151,8 +157,10 @@ impl EncryptedLayer {
         self.descriptor.media_type.strip_suffix(SUFFIX).unwrap_or_default()
     }
 
-    /// The digest of the decrypted layer, if `key` tells it. podman and buildah compress a layer before they encrypt
-    /// it, but state its uncompressed digest. Such a digest is among the image's `diff_ids`, and is ignored.
+    /// The digest of the decrypted layer, if `key` states it.
+    ///
+    /// podman and buildah compress a layer before they encrypt it, but state its uncompressed digest. Such a digest is
+    /// among the image's `diff_ids`, and is ignored.
     pub fn plain_digest(&self, key: &LayerKey, diff_ids: &[Digest]) -> Option<Digest> {
         let is_compressed = !self.plain_type().ends_with(".tar");
         key.digest().filter(|stated| !(is_compressed && diff_ids.contains(stated))).cloned()
@@ -176,6 +184,7 @@ impl EncryptedLayer {
     pub fn recipients(&self) -> Vec<Recipient> {
         let mut recipients = Vec::new();
         for Packet { scheme, bytes } in &self.packets {
+            // The scheme of a key provider has the form `provider.NAME`. Other schemes have no name.
             let (scheme, name) = scheme.split_once('.').unwrap_or((scheme.as_str(), "unknown key"));
             let keys = match scheme {
                 "jwe" => jwe::describe(bytes),
@@ -191,7 +200,7 @@ impl EncryptedLayer {
         recipients
     }
 
-    /// The first recipients, for an error.
+    /// Lists the first few recipients for an error message.
     pub(super) fn recipient_names(&self) -> String {
         let all = self.recipients();
         let mut names: Vec<_> = all
@@ -206,6 +215,7 @@ impl EncryptedLayer {
     }
 }
 
+/// A copy of the descriptor without the annotations that encryption adds.
 fn without_keys(descriptor: &Descriptor) -> Descriptor {
     let mut annotations = descriptor.annotations.clone().unwrap_or_default();
     annotations.retain(|name, _| !name.starts_with(ANNOTATIONS));

@@ -7,13 +7,14 @@ use serde::Deserialize;
 use super::EncryptionError;
 use super::json_edit::{get, map, remove, set, string};
 
-/// The largest image configuration that is read; the limit of podman and skopeo.
+/// The maximum size of an image configuration that is read. podman and skopeo have the same limit.
 pub const CONFIG_BYTES_MAX: usize = 4 << 20;
 
-/// The most layers of an image or entries of an index. Engines run images of up to 500 layers.
+/// The maximum number of layers in an image, or of entries in an index. Container engines run images of up to 500
+/// layers.
 const CHILDREN_MAX: usize = 512;
 
-/// Edits the text of an image manifest or index, and keeps the members that it does not know.
+/// Edits the text of an image manifest or index, and keeps the JSON members that it does not know.
 #[derive(Clone, Debug)]
 pub struct ManifestEditor {
     text: String,
@@ -52,7 +53,7 @@ impl ManifestEditor {
         Ok(Self { text, media_type: media_type.to_owned(), config, children })
     }
 
-    /// Converts docker's media types, which have no form for encrypted layers, to those of OCI.
+    /// Converts Docker's media types to those of OCI, because Docker has no media types for encrypted layers.
     pub fn convert_to_oci(&mut self) -> Result<(), EncryptionError> {
         let oci = match self.media_type.as_str() {
             media_type::DOCKER_MANIFEST => media_type::OCI_MANIFEST,
@@ -71,8 +72,8 @@ impl ManifestEditor {
         Ok(())
     }
 
-    /// The descriptor and bytes of the manifest with each child replaced by its entry in `children`. `None` removes a
-    /// child.
+    /// Replaces each child with the element of `children` at the same position; `None` removes the child. Returns the
+    /// descriptor and the bytes of the new manifest.
     pub fn with_children(
         &self,
         children: &[Option<Descriptor>],
@@ -99,7 +100,7 @@ impl ManifestEditor {
     }
 }
 
-/// Changes the text of the descriptor `old` to say what `new` says. Other members, such as the platform, stay.
+/// Edits `text`, the JSON of the descriptor `old`, so that it matches `new`. Other members, such as the platform, stay.
 fn replace(text: &str, old: &Descriptor, new: &Descriptor) -> Option<String> {
     let mut text = text.to_owned();
     if new.media_type != old.media_type {
@@ -108,7 +109,7 @@ fn replace(text: &str, old: &Descriptor, new: &Descriptor) -> Option<String> {
     if new.digest != old.digest {
         text = set(&text, "digest", &string(new.digest.as_str()))?;
         text = set(&text, "size", &new.size.to_string())?;
-        // `data` holds the former content, and `urls` points to it.
+        // Remove `data` and `urls`, because they hold the former content or point to it.
         text = remove(&text, |name| name == "data" || name == "urls")?;
     }
     if new.annotations == old.annotations {

@@ -1,4 +1,7 @@
 //! Key packets as encrypted OpenPGP messages (RFC 4880).
+//!
+//! A *key packet* carries the key of an encrypted layer as its content. It is a whole OpenPGP message, not a packet in
+//! OpenPGP's sense. The content is encrypted with a *session key*, which is encrypted for each recipient.
 
 use std::io::Read as _;
 
@@ -23,19 +26,23 @@ use crate::keys::KeyError;
 use crate::openpgp::{current_binding, is_valid, own_signatures, rsa_key_pair};
 use crate::text;
 
-/// The longest content of a packet that is read. The key of a layer takes about 200 bytes.
+/// The maximum number of bytes that are read from the content of a key packet. The key of a layer takes about 200
+/// bytes.
 const CONTENT_BYTES_MAX: u64 = 16 << 10;
 
 const ARMOUR: &str = "-----BEGIN PGP ";
 
-/// Whether a file is armoured, or begins with the packet of a key in the old or the new format.
+/// Whether a file is armoured, or begins with the OpenPGP tag of a public or secret key, in the old or the new tag
+/// format.
 pub(super) fn is_key_file(file: &[u8]) -> bool {
     matches!(file, [0x94..=0x96 | 0x98..=0x9a | 0xc5 | 0xc6, ..]) || text::decode(file).contains(ARMOUR)
 }
 
-/// The keys of a binary or armoured file; at least one. `gpg OPTION` writes such a file.
+/// Reads the keys of a binary or armoured file, and fails if there are none. The error names the `kind` of key, and the
+/// gpg `option` that writes such a file.
 fn read_keys<K: Deserializable>(file: &[u8], kind: &str, option: &str) -> Result<Vec<K>, KeyError> {
     let text = text::decode(file);
+    // Normalise the armour: drop its headers, empty lines and indentation.
     let lines: String = text
         .split(['\r', '\n'])
         .filter(|line| !line.trim().is_empty() && !line.contains(": "))
@@ -51,7 +58,7 @@ fn read_keys<K: Deserializable>(file: &[u8], kind: &str, option: &str) -> Result
         blocks.push(file);
     }
     let read = |block: &[u8]| K::from_reader_many(block).ok()?.0.collect::<Result<Vec<K>, _>>().ok();
-    // One damaged block leaves no keys at all.
+    // If any block is damaged, the whole file is refused.
     let keys_by_block: Option<Vec<Vec<K>>> = blocks.into_iter().map(read).collect();
     let keys: Vec<K> = keys_by_block.unwrap_or_default().into_iter().flatten().collect();
     if keys.is_empty() {
@@ -61,14 +68,15 @@ fn read_keys<K: Deserializable>(file: &[u8], kind: &str, option: &str) -> Result
     Ok(keys)
 }
 
-/// The part of a public key that encrypts.
+/// The primary key or subkey that is used to encrypt for one recipient.
 pub(super) enum Recipient {
     Primary(packet::PublicKey),
     Subkey(packet::PublicSubkey),
 }
 
 impl Recipient {
-    /// One recipient for each key of a file: its newest valid subkey for encryption, as gpg chooses.
+    /// Returns one recipient for each key of a file. Like gpg, this chooses the newest valid encryption subkey, or else
+    /// the primary key.
     pub(super) fn parse_all(file: &[u8], now: u64) -> Result<Vec<Self>, KeyError> {
         let now = u32::try_from(now).unwrap_or(u32::MAX);
         let encrypts = |signature: &Signature| {
@@ -102,12 +110,12 @@ fn name(id: &KeyId) -> String {
 /// A secret key or subkey that is unlocked, so that it needs no password.
 pub(super) struct SecretKey {
     key: Box<dyn DecryptionKey + Send + Sync>,
-    /// Used in place of `key` if that is RSA: the `rsa` crate, which `pgp` would use, leaks timing.
+    /// Used in place of `key` for RSA keys, because the `rsa` crate, which `pgp` would use, leaks timing.
     rsa: Option<PrivateDecryptingKey>,
 }
 
 impl SecretKey {
-    /// The keys of a file that can decrypt.
+    /// Reads a file, and returns those of its keys that can decrypt.
     pub(super) fn parse_all(file: &[u8], password: Option<&[u8]>) -> Result<Vec<Self>, KeyError> {
         let given = Password::from(password.unwrap_or_default());
         let mut keys = Vec::new();
@@ -115,7 +123,7 @@ impl SecretKey {
         for SignedSecretKey { mut primary_key, secret_subkeys, .. } in
             read_keys(file, "secret", "--export-secret-keys")?
         {
-            // A primary key that is kept offline cannot be unlocked, so one failure does not refuse the file.
+            // A primary key that is kept offline cannot be unlocked, so one failure to unlock is not an error.
             is_locked |= primary_key.remove_password(&given).is_err();
             keys.extend(Self::new(primary_key.clone(), primary_key.secret_params()));
             for mut subkey in secret_subkeys.into_iter().map(|subkey| subkey.key) {
@@ -163,7 +171,8 @@ impl SecretKey {
             (Some(rsa), PkeskBytes::Rsa { mpi }) => {
                 // Restore the leading zeros that OpenPGP strips from numbers.
                 let wrapped = [&vec![0; rsa.key_size_bytes().checked_sub(mpi.len())?], mpi.as_ref()].concat();
-                // The algorithm, then 32 bytes of key and 2 bytes of checksum.
+                // A random session key stands in if decryption fails, so that an attacker cannot detect wrong padding.
+                // It consists of the algorithm, 32 bytes of key and 2 bytes of checksum.
                 let substitute = [&[u8::from(SymmetricKeyAlgorithm::AES256)][..], &random::<34>()].concat();
                 let decrypted = decrypt_pkcs1(rsa, &wrapped, is_session_key, &substitute)?;
                 let [algorithm, key @ .., _, _] = &decrypted[..] else { return None };
@@ -174,7 +183,8 @@ impl SecretKey {
     }
 }
 
-/// Whether these bytes are an algorithm, a key of its size, and the sum of the key's bytes.
+/// Whether these bytes have the form of a session key: the id of an algorithm, a key of that algorithm's size, and the
+/// sum of the key's bytes.
 fn is_session_key(bytes: &[u8]) -> bool {
     let [algorithm, key @ .., high, low] = bytes else { return false };
     let sum = key.iter().fold(0u16, |sum, byte| sum.wrapping_add((*byte).into()));
@@ -183,7 +193,7 @@ fn is_session_key(bytes: &[u8]) -> bool {
         && sum.to_be_bytes() == [*high, *low]
 }
 
-/// A packet with `content` for all recipients.
+/// Builds a key packet in which `content` is encrypted for all recipients.
 pub(super) fn seal(recipients: &[Recipient], content: &[u8]) -> Option<Vec<u8>> {
     let mut random = StdRng::from_seed(random());
     let mut message =
@@ -197,7 +207,7 @@ pub(super) fn seal(recipients: &[Recipient], content: &[u8]) -> Option<Vec<u8>> 
     message.to_vec(&mut random).ok()
 }
 
-/// The content of a packet, if one of `keys` is a recipient.
+/// The content of a key packet, if one of `keys` is a recipient.
 pub(super) fn open(packet: &[u8], keys: &[SecretKey]) -> Option<Vec<u8>> {
     let read = |session_key| {
         let message = Message::from_bytes(packet).ok()?.decrypt_with_session_key(session_key).ok()?;

@@ -1,4 +1,5 @@
-//! Key packets as PKCS#7 enveloped data (RFC 5652) with AES-GCM, in the dialect of OCIcrypt's library.
+//! Key packets as PKCS#7 enveloped data (RFC 5652) with AES-GCM, in the non-standard dialect that the OCIcrypt library
+//! writes. A *key packet* carries the key of an encrypted layer as its content.
 
 use aws_lc_rs::rsa::{
     Pkcs1PrivateDecryptingKey, Pkcs1PublicEncryptingKey, PrivateDecryptingKey, PublicEncryptingKey,
@@ -10,21 +11,24 @@ use super::{RECIPIENTS_MAX, aes, random};
 use crate::der::{INTEGER, OCTET_STRING, OID, Reader, SEQUENCE, SET, encode};
 use crate::keys::{Certificate, PrivateKey};
 
+// Object identifiers, in DER without tag and length.
 const ENVELOPED_DATA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x07\x03";
 const DATA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x07\x01";
 const RSA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
 const AES_128_GCM: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x01\x06";
 const AES_256_GCM: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x01\x2e";
 
-/// The tag `[0]` around other elements, and in place of another tag.
+/// The tag `[0]` when it wraps other elements.
 const EXPLICIT: u8 = 0xa0;
+/// The tag `[0]` when it replaces the tag of an element.
 const IMPLICIT: u8 = 0x80;
 
-/// The dialect wraps the parameters of GCM in a SEQUENCE without the constructed bit, and tags the nonce `[4]`.
+/// The dialect wraps the parameters of GCM in a SEQUENCE without the constructed bit.
 const DIALECT_PARAMETERS: u8 = 0x10;
+/// The dialect gives the nonce the tag `[4]`.
 const DIALECT_NONCE: u8 = 0x84;
 
-/// A packet with `content` for the RSA keys of the certificates.
+/// Builds a packet in which `content` is encrypted for the RSA keys of the certificates.
 pub(super) fn seal(recipients: &[Certificate], content: &[u8]) -> Option<Vec<u8>> {
     let key = random::<16>();
     let nonce = random::<12>();
@@ -38,6 +42,7 @@ pub(super) fn seal(recipients: &[Certificate], content: &[u8]) -> Option<Vec<u8>
         Some(encode(SEQUENCE, &[&version, &name, &algorithm, &encode(OCTET_STRING, &[&wrapped])]))
     };
     let mut infos = recipients.iter().map(info).collect::<Option<Vec<_>>>()?;
+    // DER requires the elements of a SET to be sorted.
     infos.sort();
     let tag_length = encode(INTEGER, &[&[aes::TAG_BYTES as u8]]);
     let parameters = encode(SEQUENCE, &[&encode(DIALECT_NONCE, &[&nonce]), &tag_length]);
@@ -67,7 +72,9 @@ pub(super) fn open(packet: &[u8], keys: &[PrivateKey]) -> Option<Vec<u8>> {
     None
 }
 
-/// Decrypts a key with the padding of PKCS#1 v1.5. A wrong padding gives `substitute`, a random key, so that decryption
+/// Decrypts the key `wrapped` with RSA and PKCS#1 v1.5 padding.
+///
+/// If the padding is wrong or `is_valid` rejects the result, this returns `substitute`, a random key. Decryption then
 /// fails at the same later step as with a wrong key. An attacker who can tell the two failures apart can decrypt other
 /// packets (RFC 3218).
 pub(super) fn decrypt_pkcs1(
@@ -99,6 +106,7 @@ struct RecipientInfo<'a> {
 
 struct Envelope<'a> {
     recipients: Vec<RecipientInfo<'a>>,
+    /// The length of the AES key that encrypts the content.
     key_bytes: usize,
     nonce: &'a [u8],
     sealed: &'a [u8],

@@ -1,4 +1,5 @@
-//! Key providers: programs or services that wrap and unwrap the keys of layers, such as the client of a KMS.
+//! Key providers: programs or services that wrap and unwrap the keys of layers, such as the client of a KMS. The
+//! wrapped (encrypted) key of a layer is called a *key packet*.
 
 use std::sync::Arc;
 
@@ -43,10 +44,12 @@ pub struct Provider {
 }
 
 impl Provider {
+    /// The name under which a layer's annotations store the key packets of this provider.
     pub(super) fn scheme(&self) -> String {
         format!("provider.{}", self.name)
     }
 
+    /// Asks the provider for a key packet. `options` is the JSON that holds the key of the layer.
     pub(super) fn wrap(&self, options: &[u8]) -> Result<Vec<u8>, EncryptionError> {
         let config = json!({ "Parameters": self.parameters(), "DecryptConfig": { "Parameters": {} } });
         let request = json!({ "op": "keywrap", "keywrapparams": { "ec": config, "optsdata": STANDARD.encode(options) } });
@@ -60,11 +63,12 @@ impl Provider {
         self.ask(Operation::Unwrap, &request, ["keyunwrapresults", "optsdata"])
     }
 
-    /// The parameters as JSON. Without any, this sends `Enabled`, as the OCIcrypt library does.
+    /// The parameters as JSON. If the user gave none, the value is `Enabled`, as in the OCIcrypt library.
     fn parameters(&self) -> Value {
         json!({ &self.name: [STANDARD.encode(self.parameters.as_deref().unwrap_or("Enabled"))] })
     }
 
+    /// Sends a request, and returns the bytes that the response has in base64 at the JSON path `outer.inner`.
     fn ask(
         &self,
         operation: Operation,
@@ -116,7 +120,8 @@ struct Command {
     args: Option<Vec<String>>,
 }
 
-/// Finds a provider in the file that `OCICRYPT_KEYPROVIDER_CONFIG` names for other tools.
+/// Finds a provider in a configuration file. Other tools read the same file from the path in
+/// `OCICRYPT_KEYPROVIDER_CONFIG`.
 pub fn provider_address(file: &[u8], name: &str) -> Result<ProviderAddress, KeyError> {
     let invalid = KeyError::Invalid;
     let file: Value = serde_json::from_str(&text::decode(file))

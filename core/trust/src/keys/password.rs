@@ -13,11 +13,12 @@ use super::pem::PemBlock;
 use super::{KeyError, invalid};
 use crate::der::{OCTET_STRING, OID, Reader, SEQUENCE};
 
-/// Ten times what is recommended today; a few seconds of work.
+/// The limit for PBKDF2 is ten times today's recommended number of iterations, and takes a few seconds.
 const MAX_PBKDF2_ITERATIONS: u32 = 6_000_000;
 /// The limit for `N * r * p` in scrypt: 256 MiB of memory, twice cosign's strongest setting.
 const MAX_SCRYPT_COST: u64 = 1 << 21;
 
+// Object identifiers, in DER without tag and length.
 const PBES2: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0d";
 const PBKDF2: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x05\x0c";
 const SCRYPT: &[u8] = b"\x2b\x06\x01\x04\x01\xda\x47\x04\x0b";
@@ -35,7 +36,8 @@ pub(super) fn decrypt(block: &PemBlock, password: &[u8]) -> Result<Vec<u8>, KeyE
     let decrypted = decrypted.ok_or_else(|| {
         invalid("is damaged, or encrypted in an unsupported way; `openssl pkcs8 -topk8 -v2 aes256` writes a supported one")
     })?;
-    // CBC has no checksum: a wrong password shows as bytes that are not one DER element and its padding.
+    // Check that the result is one DER element followed by padding. CBC has no checksum, so only this check detects a
+    // wrong password.
     let mut reader = Reader(&decrypted);
     let key = reader.element(SEQUENCE).ok_or(KeyError::WrongPassword)?;
     let Reader(rest) = reader;
@@ -43,7 +45,8 @@ pub(super) fn decrypt(block: &PemBlock, password: &[u8]) -> Result<Vec<u8>, KeyE
     if is_padding { Ok(key.encoded.to_vec()) } else { Err(KeyError::WrongPassword) }
 }
 
-/// Decrypts cosign's format: JSON with scrypt parameters and a NaCl secretbox. A wrong password gives no bytes.
+/// Decrypts cosign's format: JSON with scrypt parameters and a NaCl secretbox. Returns an empty vector if the password
+/// is wrong.
 fn cosign(json: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let file: serde_json::Value = serde_json::from_slice(json).ok()?;
     let bytes = |path| STANDARD.decode(file.pointer(path)?.as_str()?).ok();
@@ -53,7 +56,7 @@ fn cosign(json: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let nonce: [u8; 24] = bytes("/cipher/nonce")?.try_into().ok()?;
     let sealed = bytes("/ciphertext")?;
     let (tag, ciphertext) = sealed.split_first_chunk::<16>()?;
-    // The first 32 bytes of the key stream are the key of the tag.
+    // The first 32 bytes of the key stream are the Poly1305 key that authenticates the ciphertext.
     let mut stream = [&[0; 32], ciphertext].concat();
     salsa20::XSalsa20::new(&key.into(), &nonce.into()).apply_keystream(&mut stream);
     let expected = poly1305::Poly1305::new_from_slice(&stream[..32]).ok()?.compute_unpadded(ciphertext);
@@ -69,7 +72,8 @@ fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let mut parameters = algorithm.enter(SEQUENCE)?;
     let mut derivation = parameters.enter(SEQUENCE)?;
     let mut encryption = parameters.enter(SEQUENCE)?;
-    // The identifiers of AES-128-CBC; AES-192-CBC and triple DES; and AES-256-CBC.
+    // The cipher determines the length of the key: 16 bytes for AES-128-CBC, 24 for AES-192-CBC and triple DES, and 32
+    // for AES-256-CBC.
     let mut key = match encryption.take(OID)? {
         b"\x60\x86\x48\x01\x65\x03\x04\x01\x02" => vec![0; 16],
         b"\x60\x86\x48\x01\x65\x03\x04\x01\x16" | b"\x2a\x86\x48\x86\xf7\x0d\x03\x07" => vec![0; 24],
@@ -88,7 +92,7 @@ fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
                 NonZeroU32::new(inputs.integer().filter(|&count| count <= MAX_PBKDF2_ITERATIONS)?)?;
             let _key_length = inputs.integer();
             let hmac = inputs.enter(SEQUENCE).and_then(|mut function| function.take(OID));
-            // The identifiers of the HMACs differ only in their last byte. Without one, SHA-1 is the default.
+            // The identifiers of the HMACs differ only in their last byte. If no HMAC is named, SHA-1 is used.
             let hmac = match hmac.map(|oid| oid.strip_prefix(b"\x2a\x86\x48\x86\xf7\x0d\x02")) {
                 None | Some(Some([7])) => pbkdf2::PBKDF2_HMAC_SHA1,
                 Some(Some([9])) => pbkdf2::PBKDF2_HMAC_SHA256,
@@ -104,6 +108,7 @@ fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Decrypts what `openssl ec -aes256` writes: the key is derived with MD5 from the password and the start of the IV.
+/// `header` has the form `CIPHER,IV`, with the IV in hex.
 fn traditional(header: &str, ciphertext: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let (name, iv) = header.split_once(',')?;
     let iv = dockless_oci::hex::decode(&iv.to_ascii_lowercase())?;
@@ -126,7 +131,8 @@ fn scrypt(password: &[u8], salt: &[u8], [n, r, p]: [u32; 3], key: &mut [u8]) -> 
     scrypt::scrypt(password, salt, &scrypt::Params::new(n.ilog2() as u8, r, p, key.len()).ok()?, key).ok()
 }
 
-/// Decrypts with AES, or with triple DES if the IV has 8 bytes, as `openssl req` 3.0 still writes. Keeps the padding.
+/// Decrypts CBC and keeps the padding. The cipher is AES, or triple DES if the IV has 8 bytes. `openssl req` 3.0 still
+/// uses triple DES.
 fn cbc(key: &[u8], iv: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
     let mut plain = ciphertext.to_vec();
     if let Ok(mut previous) = <[u8; 8]>::try_from(iv) {

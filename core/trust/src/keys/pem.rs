@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 
 use super::KeyError;
 
-/// What stands between `-----BEGIN label-----` and its end.
+/// The decoded content between the lines `-----BEGIN label-----` and `-----END label-----`.
 pub(crate) struct PemBlock {
     pub label: String,
     /// The value of the header `DEK-Info`, with which OpenSSL's traditional format names its cipher.
@@ -17,6 +17,7 @@ pub(crate) struct PemBlock {
 pub(crate) fn pem_blocks(text: &str) -> Result<Vec<PemBlock>, KeyError> {
     let mut blocks = Vec::new();
     for block in text.split("-----BEGIN ").skip(1) {
+        // If the BEGIN line is cut off, the error below calls the block "PEM".
         let (label, rest) = block.split_once("-----").unwrap_or(("PEM", ""));
         let damaged = || KeyError::Invalid(format!("has a block \"{label:.40}\" that is damaged or cut off"));
         let (body, _) = rest.split_once(&format!("-----END {label}-----")).ok_or_else(damaged)?;

@@ -1,5 +1,5 @@
-//! Private RSA operations of OpenPGP keys in AWS-LC. The `rsa` crate, which `pgp` would use, leaks their timing
-//! (RUSTSEC-2023-0071).
+//! Runs the private-key RSA operations of OpenPGP in AWS-LC. The `pgp` crate would use the `rsa` crate, which has a
+//! timing side channel (RUSTSEC-2023-0071).
 
 use aws_lc_rs::digest::{Digest, SHA256};
 use aws_lc_rs::rsa::{KeyPair, KeyPairComponents, PublicKeyComponents};
@@ -14,13 +14,14 @@ use pgp::types::{
 };
 use x509_parser::num_bigint::BigUint;
 
-/// The key for AWS-LC; `None` unless it has 2048 to 8192 bits.
+/// Converts an OpenPGP key to an AWS-LC key. `None` unless the key has 2048 to 8192 bits.
 pub(crate) fn key_pair(public: &RsaPublicParams, secret: &pgp::crypto::rsa::SecretKey) -> Option<KeyPair> {
     let numbers = public.to_bytes().ok()?;
     let mut numbers = &numbers[..];
     let mut next = || Some(Mpi::try_from_reader(&mut numbers).ok()?.as_ref().to_vec());
     let public_key = PublicKeyComponents { n: next()?, e: next()? };
-    // OpenPGP stores the inverse of its first prime, PKCS#1 that of its second.
+    // Swap `p` and `q`, because OpenPGP stores the inverse of the first prime, while PKCS#1 stores the inverse of the
+    // second.
     let (d, q, p, inverse) = secret.to_bytes().ok()?;
     let exponent =
         |prime: &[u8]| (BigUint::from_bytes_be(&d) % (BigUint::from_bytes_be(prime) - 1u8)).to_bytes_be();
@@ -29,7 +30,7 @@ pub(crate) fn key_pair(public: &RsaPublicParams, secret: &pgp::crypto::rsa::Secr
     KeyPair::from_components(&KeyPairComponents { public_key, d, p, q, dP: dp, dQ: dq, qInv: inverse }).ok()
 }
 
-/// An RSA key without a password that signs SHA-256 digests.
+/// Signs SHA-256 digests with an RSA key. The key must not have a password.
 #[derive(Debug)]
 pub(super) struct RsaSigner<'a>(pub &'a SecretKey);
 

@@ -1,4 +1,4 @@
-//! The signature schemes that the formats use, for each kind of key.
+//! The signature schemes that cosign, notation and X.509 certificates use, for each kind of key.
 
 use aws_lc_rs::digest;
 use aws_lc_rs::rand::SystemRandom;
@@ -58,7 +58,8 @@ pub(super) fn verify(key: &PublicKey, scheme: Scheme, hash: Hash, message: &[u8]
     verifier(key, scheme, hash).is_some_and(|key| key.verify(message, signature).is_ok())
 }
 
-/// Verifies a signature of the message that has `digest`. Ed25519 needs the message itself, and always fails.
+/// Verifies a signature from the digest of the message alone. This always fails for Ed25519, which needs the message
+/// itself.
 pub(super) fn verify_digest(key: &PublicKey, digest: &[u8], signature: &[u8]) -> bool {
     let verify = || {
         let hash = Hash::with_length(digest.len())?;
@@ -95,7 +96,8 @@ fn verifier(key: &PublicKey, scheme: Scheme, hash: Hash) -> Option<UnparsedPubli
     Some(UnparsedPublicKey::new(algorithm, key.raw()))
 }
 
-/// Verifies a signature that does not name its hash. Versions of cosign choose different hashes for the same key.
+/// Verifies a signature that does not name its hash, by trying each hash. Different versions of cosign choose different
+/// hashes for the same key.
 pub(super) fn verify_any_hash(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
     Hash::ALL.into_iter().any(|hash| verify(key, Scheme::X509, hash, message, signature))
 }
@@ -115,7 +117,8 @@ pub(super) fn sign(key: &PrivateKey, scheme: Scheme, hash: Hash, message: &[u8])
     };
     match (scheme, key.kind(), hash) {
         (X509, Rsa { .. }, Sha256) => rsa(&lc::RSA_PKCS1_SHA256),
-        // These two are deterministic (RFC 6979), so that a key always gives the same self-signed certificate.
+        // P-256 and P-384 use crates that sign deterministically (RFC 6979), so that a key always gives the same
+        // self-signed certificate.
         (X509, P256, Sha256) => {
             let signature: p256::ecdsa::Signature =
                 p256::ecdsa::SigningKey::from_pkcs8_der(der).ok()?.try_sign(message).ok()?;

@@ -23,7 +23,8 @@ impl<'a> Item<'a> {
     fn read(input: &mut &'a [u8], depth: usize) -> Option<Self> {
         let head = *input.split_off_first()?;
         let depth = depth.checked_sub(1)?;
-        // The low five bits hold the argument or select its size. The high three bits are the major type.
+        // The low five bits hold the item's argument (a value, length or count), or select how many of the following
+        // bytes hold it. The high three bits are the major type.
         let argument = match head & 31 {
             small @ 0..24 => u64::from(small),
             size @ 24..28 => {
@@ -38,6 +39,7 @@ impl<'a> Item<'a> {
             1 => Self::Integer(-1 - i64::try_from(argument).ok()?),
             4 => Self::Array((0..argument).map(|_| item()).collect::<Option<_>>()?),
             5 => Self::Map((0..argument).map(|_| Some((item()?, item()?))).collect::<Option<_>>()?),
+            // A tag is skipped in favour of the item that follows it.
             6 => item()?,
             2 => Self::Bytes(input.split_off(..usize::try_from(argument).ok()?)?),
             3 => Self::Text(str::from_utf8(input.split_off(..usize::try_from(argument).ok()?)?).ok()?),
@@ -65,7 +67,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// A byte string in its shortest form.
+/// Encodes a CBOR byte string, with the shortest header for its length.
 pub(super) fn encode_bytes(bytes: &[u8]) -> Vec<u8> {
     let head = match bytes.len() {
         length @ 0..24 => vec![0x40 | length as u8],

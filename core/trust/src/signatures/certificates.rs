@@ -8,14 +8,15 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::{TrustError, Verified, VerifyError};
 use crate::keys::Certificate;
 
-/// The longest chain in a signature. Real ones have up to four certificates.
+/// The maximum number of certificates that are read from a signature. Real chains have up to four.
 const CHAIN_MAX: usize = 8;
 
-/// The extended key usages.
+/// The object identifier of the extended key usage `codeSigning`.
 pub(super) const CODE_SIGNING: &[u8] = b"\x2b\x06\x01\x05\x05\x07\x03\x03";
+/// The object identifier of the extended key usage `timeStamping`.
 pub(super) const TIME_STAMPING: &[u8] = b"\x2b\x06\x01\x05\x05\x07\x03\x08";
 
-/// The attributes that a subject can be restricted by, with the last number of their identifiers below 2.5.4.
+/// The attributes that a trusted subject may name. Each has the object identifier 2.5.4.N, and is listed with its N.
 const ATTRIBUTES: [(&str, u8); 6] = [("CN", 3), ("C", 6), ("L", 7), ("ST", 8), ("O", 10), ("OU", 11)];
 
 pub(super) fn parsed(certificate: &Certificate) -> X509Certificate<'_> {
@@ -47,7 +48,8 @@ pub(super) fn check_dates(certificate: &Certificate, time: i64) -> Verified {
     }
 }
 
-/// Checks that `leaf` is one of `trusted`, or that one of them issued it for `usage`, at `time`.
+/// Checks that `leaf` is trusted at `time`, in seconds since 1970. It must be one of `trusted`, or one of those
+/// certificates must have issued it for `usage`.
 pub(super) fn check_chain<'a>(
     leaf: &Certificate,
     intermediates: &[Certificate],
@@ -127,7 +129,8 @@ pub(super) fn check_code_signing(leaf: &Certificate) -> Verified {
     Ok(())
 }
 
-/// Reads `O=Example, CN=release`. A comma in a value is written `\,`.
+/// Parses a subject such as `O=Example, CN=release` into attribute names and values. A comma in a value is written
+/// `\,`.
 pub(super) fn parse_subject(subject: &str) -> Result<Vec<(String, String)>, TrustError> {
     let attribute = |part: &str| {
         let (name, value) = part.split_once('=')?;
@@ -162,6 +165,7 @@ impl super::Trust {
     ) -> Verified {
         let trusted = || self.certificates.iter().map(|named| &named.value);
         check_chain(leaf, intermediates, trusted(), CODE_SIGNING, time)?;
+        // An empty list of subjects allows any subject. A certificate that is trusted directly needs no listed subject.
         let is_allowed = self.subjects.is_empty()
             || trusted().any(|pinned| pinned == leaf)
             || self.subjects.iter().any(|subject| has_subject(leaf, subject));

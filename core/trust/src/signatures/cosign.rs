@@ -1,4 +1,5 @@
-//! Verifies the two formats of cosign: payloads under a tag, and Sigstore bundles.
+//! Verifies the two formats of cosign: signed payloads that are stored under the tag `sha256-HEX.sig`, and Sigstore
+//! bundles.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ pub(super) const SIGNATURE: &str = "dev.cosignproject.cosign/signature";
 pub(super) const IN_TOTO: &str = "application/vnd.in-toto+json";
 pub(super) const PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 
-/// The first version of bundles, whose log entries need no inclusion proof.
+/// The first version of bundles, whose transparency log entries need no inclusion proof.
 const BUNDLE_0_1: &str = "application/vnd.dev.sigstore.bundle+json;version=0.1";
 const BUNDLE_VERSIONS: [&str; 4] = [
     BUNDLE_0_1,
@@ -27,6 +28,8 @@ const BUNDLE_VERSIONS: [&str; 4] = [
     BUNDLE,
 ];
 
+/// Checks a signature that is stored under the tag. The layer's content is the payload, and its annotations carry the
+/// signature, the certificates and the proofs.
 pub(super) fn check_payload(check: &mut Check<'_>, layer: &Layer, payload: &[u8]) -> Verified {
     let annotation = |name| layer.annotation(name).filter(|text| !text.is_empty());
     let encoded =
@@ -55,6 +58,7 @@ pub(super) fn check_bundle(check: &mut Check<'_>, bundle: &[u8]) -> Verified {
     if !BUNDLE_VERSIONS.contains(&media_type.as_str()) {
         return Err(VerifyError::Unsupported(format!("the bundle has the unknown version `{media_type}`")));
     }
+    // The hint is the SHA-256 of the public key. It names the claimed signer in case the check fails.
     if let Some(hint) = material.public_key.and_then(|key| base64(key["hint"].as_str()?).ok()) {
         check.signer = hint.get(..8).map(|start| format!("key sha256:{}", hex::encode(start)));
     }
@@ -100,7 +104,8 @@ pub(super) fn check_bundle(check: &mut Check<'_>, bundle: &[u8]) -> Verified {
 
 fn check_statement(check: &Check<'_>, envelope: &Envelope) -> Verified {
     let statement: Statement = json(&envelope.payload.0, "its statement")?;
-    // The same key may attest a failed scan, which does not approve the image.
+    // Refuse attestations. A trusted key may also attest that a scan failed, and such a statement does not approve the
+    // image.
     if envelope.payload_type != IN_TOTO || statement.predicate_type != PREDICATE {
         return Err(VerifyError::Unsupported(format!(
             "it is an attestation of the type {}, not a signature",
@@ -109,6 +114,7 @@ fn check_statement(check: &Check<'_>, envelope: &Envelope) -> Verified {
     }
     let digests = statement.subject.iter().flat_map(|subject| &subject.digest);
     let digests: Vec<_> = digests.map(|(algorithm, hex)| format!("{algorithm}:{hex}")).collect();
+    // If no digest is that of the image, take the first digest so that the error can name it.
     let named = digests.iter().find(|digest| *digest == check.image.as_str()).or(digests.first());
     check.is_for_image(named.ok_or(VerifyError::Malformed("its statement names no digest"))?)
 }
@@ -118,7 +124,8 @@ pub(super) fn dsse_message(payload_type: &str, payload: &[u8]) -> Vec<u8> {
     [format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), payload.len()).as_bytes(), payload].concat()
 }
 
-/// Checks that a trusted key, certificate or identity made the signature. Only a keyless signature calls `proofs`.
+/// Checks that a trusted key, certificate or identity made the signature. `proofs` reads the log entries and
+/// timestamps, and is called only for a keyless signature.
 fn check_signer(
     check: &mut Check<'_>,
     signed: &Signed<'_>,
@@ -130,14 +137,16 @@ fn check_signer(
         check.signer = Some(format!("{} ({})", key_name(&key.value), key.file));
         return Ok(());
     }
-    // A renewed certificate may be trusted beside the expired one for the same key.
+    // Look for a directly trusted (pinned) certificate. Prefer one that is valid now, because an expired certificate
+    // and its renewal may have the same key.
     let pinned = trust.certificates.iter().filter(|pinned| is_by(pinned.value.public_key()));
     if let Some(pinned) = pinned.min_by_key(|pinned| check_dates(&pinned.value, check.now).is_err()) {
         check.signer = Some(format!("{} ({})", pinned.value.subject(), pinned.file));
         return check_dates(&pinned.value, check.now);
     }
     let Some((leaf, intermediates)) = signed.chain.split_first() else {
-        // Without a certificate nothing else can be trusted. The key that the signature names selects the error.
+        // No trusted key made the signature, and it carries no certificate, so it is refused. The error depends on
+        // which key the signature claims to be from.
         let claimed = trust.keys.iter().find(|key| Some(key_name(&key.value)) == check.signer);
         return Err(match (claimed.map(|key| key.value.kind()), &check.signer) {
             (Some(KeyKind::Ed25519), _) => {
@@ -149,7 +158,8 @@ fn check_signer(
         });
     };
 
-    // The signature carries a certificate: from a trusted authority, or a keyless one with an identity.
+    // The signature carries a certificate. A keyless certificate names an identity, which must be trusted. Any other
+    // certificate must come from a trusted authority.
     let identity = Identity::of(leaf);
     check.signer = Some(identity.as_ref().map_or_else(|| leaf.subject().to_owned(), Identity::to_string));
     if !is_by(leaf.public_key()) {

@@ -1,4 +1,4 @@
-//! Errors of verifying signatures, of signing, and of naming trusted signers.
+//! Errors of verifying signatures, of signing, and of configuring trusted signers.
 
 use super::date;
 use crate::keys::{KeyError, KeyKind};
@@ -32,7 +32,7 @@ pub enum VerifyError {
     /// The signature is for another image.
     #[error("it is for another digest, {0}")]
     OtherDigest(String),
-    /// The signer, authority or proof is not trusted.
+    /// The signer, a certificate authority, a transparency log entry or a timestamp is not trusted.
     #[error("{0}")]
     Untrusted(&'static str),
     /// The signature or one of its certificates has expired.
@@ -68,7 +68,7 @@ pub enum VerifyError {
 /// Why a key cannot sign.
 #[derive(Debug, thiserror::Error)]
 pub enum SignError {
-    /// The certificates are for other keys.
+    /// None of the given certificates is for the signing key.
     #[error("no certificate in it is for the signing key")]
     OtherKey,
     /// A verifier would reject one of the certificates.
@@ -83,10 +83,10 @@ pub enum SignError {
     /// Notation does not accept this kind of key.
     #[error("notation accepts no {0} key")]
     NotForNotation(KeyKind),
-    /// No certificate was given, and none can be derived from this kind of key.
+    /// No certificate was given, and no self-signed certificate can be derived from this kind of key.
     #[error("an {0} key needs a certificate")]
     NoCertificate(KeyKind),
-    /// The issuer of the certificate with this subject is missing.
+    /// The chain lacks the issuer of a certificate. The field is the subject of that certificate.
     #[error("notation needs the whole chain, and the issuer of `{0}` is missing")]
     IncompleteChain(String),
 }

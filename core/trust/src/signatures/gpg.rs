@@ -25,7 +25,8 @@ pub(super) fn read_keys(file: &[u8]) -> Result<Option<Vec<Key>>, KeyError> {
     let damaged = |_: pgp::errors::Error| KeyError::Invalid(DAMAGED.to_owned());
     let text = crate::text::decode(file);
     let mut keys = Vec::new();
-    // The tags of a packet with a secret key and with a public key, in both formats.
+    // A binary file is recognised by its first byte, the tag of an OpenPGP packet in the old or the new format. The
+    // first branch has the tags of a secret key, and the third branch has those of a public key.
     if text.contains("-----BEGIN PGP PRIVATE") || matches!(file.first(), Some(0x94..=0x96 | 0xc5)) {
         return Err(KeyError::Invalid(
             "holds a secret GPG key; `gpg --export` writes the public one".to_owned(),
@@ -57,13 +58,13 @@ pub(super) fn read_keys(file: &[u8]) -> Result<Option<Vec<Key>>, KeyError> {
     Ok(Some(keys))
 }
 
-/// Whether a signature says that this key made it.
+/// Whether a signature names this key as its issuer.
 fn names(signature: &Signature, key: &(impl KeyDetails + ?Sized)) -> bool {
     signature.issuer_key_id().contains(&&key.legacy_key_id())
         || signature.issuer_fingerprint().contains(&&key.fingerprint())
 }
 
-/// The result for the primary key or subkey that a signature names.
+/// The result of checking a signature with the primary key or subkey that it names as its issuer.
 struct KeyCheck {
     /// Whether the signature verifies with that key.
     is_intact: bool,

@@ -1,5 +1,7 @@
-//! Keyless signatures of Sigstore: a short-lived certificate for an identity, and a proof that it was valid when it
-//! signed. Nothing is looked up online.
+//! Verifies keyless signatures of Sigstore.
+//!
+//! Such a signature carries a short-lived certificate for an identity, and a proof that the signature was made while
+//! the certificate was valid. Nothing is looked up online.
 
 use serde::Deserialize;
 use x509_parser::extensions::GeneralName;
@@ -12,15 +14,17 @@ use super::{Base64, TrustError, Verified, VerifyError, json, parse_date, sct, ti
 use crate::der::Reader;
 use crate::keys::{Certificate, KeyError, PublicKey};
 
-/// The most log entries, and the most timestamps, that are read of a signature. Signers use one log and one or two
-/// timestamp authorities.
+/// At most this many log entries, and this many timestamps, are read from a signature. Signers use one log and one or
+/// two timestamp authorities.
 pub(super) const PROOFS_MAX: usize = 4;
 
-/// Fulcio's extensions for the issuer of the identity: the current one holds DER, the former one plain text.
+/// The certificate extension in which Fulcio, Sigstore's certificate authority, names the OpenID provider of the
+/// identity. Its value is DER.
 const ISSUER: &[u8] = b"\x2b\x06\x01\x04\x01\x83\xbf\x30\x01\x08";
+/// The older extension for the same purpose. Its value is plain text.
 const ISSUER_FORMER: &[u8] = b"\x2b\x06\x01\x04\x01\x83\xbf\x30\x01\x01";
 
-/// Who may sign without a key.
+/// The identity of a keyless signer, or a pattern for the identities that are trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     issuer: String,
@@ -41,7 +45,7 @@ impl Identity {
         Ok(Self { issuer: issuer.to_owned(), subject: subject.to_owned() })
     }
 
-    /// The identity in a certificate of Fulcio, Sigstore's certificate authority.
+    /// The identity in a certificate from Fulcio; `None` for other certificates.
     pub(super) fn of(certificate: &Certificate) -> Option<Self> {
         let parsed = parsed(certificate);
         let extension = |oid: &[u8]| {
@@ -77,10 +81,11 @@ impl std::fmt::Display for Identity {
 pub struct TrustedRoot {
     /// The chain of each certificate authority, root last, and the period in which it is trusted.
     authorities: Vec<(Vec<Certificate>, Period)>,
+    /// The chain and period of each timestamp authority.
     timestampers: Vec<(Vec<Certificate>, Period)>,
-    /// The logs of signatures.
+    /// The transparency logs that record signatures.
     logs: Vec<Log>,
-    /// The logs of certificates.
+    /// The transparency logs that record certificates.
     certificate_logs: Vec<Log>,
 }
 
@@ -95,7 +100,7 @@ pub(super) struct Log {
     pub period: Period,
 }
 
-/// What both formats of cosign carry.
+/// A signature with its message and certificates. Both formats of cosign (tag and bundle) carry these parts.
 pub(super) struct Signed<'a> {
     pub message: Message<'a>,
     pub signature: Vec<u8>,
@@ -103,7 +108,7 @@ pub(super) struct Signed<'a> {
     pub chain: Vec<Certificate>,
 }
 
-/// What a keyless signature carries to prove that it is public, and when it was made.
+/// The log entries and timestamps of a keyless signature. They prove that it was published, and when it was made.
 pub(super) struct Proofs {
     pub entries: Vec<LogEntry>,
     pub timestamps: Vec<Vec<u8>>,
@@ -143,7 +148,9 @@ impl TrustedRoot {
     }
 
     /// Checks that an authority issued `leaf`, that the logs have what the signature claims, and that `leaf` was valid
-    /// at each proven time. Proofs of logs and timestamp authorities that are not trusted prove nothing.
+    /// at each proven time.
+    ///
+    /// Proofs are ignored if they come from an untrusted log or timestamp authority.
     pub(super) fn check(&self, leaf: &Certificate, signed: &Signed<'_>, proofs: &Proofs) -> Verified {
         let mut times = Vec::new();
         let mut logs = Vec::new();
@@ -165,7 +172,8 @@ impl TrustedRoot {
             return Err(VerifyError::Untrusted("its log entry is not from a trusted transparency log"));
         }
 
-        // A log entry that proves no time itself counts at the first proven time.
+        // Each log must have been trusted at the time of its entry. If an entry proves no time, use the first time that
+        // another proof gave.
         let &first_time = times.first().ok_or(problem)?;
         if logs.iter().any(|(log, time)| !log.period.contains(&time.unwrap_or(first_time))) {
             return Err(VerifyError::Untrusted("its transparency log was not trusted at that time"));

@@ -1,4 +1,5 @@
-//! What a signature of Sigstore covers: bytes that it carries, or a manifest of which only the digest is at hand.
+//! The content that a Sigstore signature covers. This is either bytes that are stored with the signature, or an image
+//! manifest. For a manifest, only the digest is available.
 
 use dockless_oci::Digest;
 
@@ -7,7 +8,7 @@ use crate::keys::PublicKey;
 
 /// The content that was signed.
 pub(super) enum Message<'a> {
-    /// The payload of a signature under cosign's tag.
+    /// The payload of a signature that cosign stores under the tag `sha256-HEX.sig`.
     Payload(&'a [u8]),
     /// A DSSE envelope: its payload, and the encoded form of the payload that the signature covers.
     Envelope { payload: &'a [u8], encoded: Vec<u8> },
@@ -26,7 +27,7 @@ impl Message<'_> {
         }
     }
 
-    /// Whether `digest` is that of the signed bytes.
+    /// Whether `digest` is the digest of the signed bytes.
     pub(super) fn has_digest(&self, digest: &[u8]) -> bool {
         match self {
             Self::Payload(bytes) => is_digest_of(digest, bytes),

@@ -17,7 +17,7 @@ pub(super) const X509_SCHEME: &str = "notary.x509";
 const EXPIRY: &str = "io.cncf.notary.expiry";
 const TIMESTAMP: &str = "io.cncf.notary.timestampSignature";
 
-/// The labels of COSE headers.
+/// The label of the COSE header `alg`. The next three constants are the labels of `crit`, `content type` and `x5chain`.
 const COSE_ALGORITHM: i64 = 1;
 const COSE_CRITICAL: i64 = 2;
 const COSE_CONTENT_TYPE: i64 = 3;
@@ -25,19 +25,21 @@ const COSE_CHAIN: i64 = 33;
 
 /// The fields that JWS and COSE envelopes have in common.
 struct Envelope {
+    /// The bytes that the signature covers: the protected header and the payload, in encoded form.
     message: Vec<u8>,
     signature: Vec<u8>,
     payload: Vec<u8>,
     algorithm: String,
     content_type: String,
     scheme: String,
+    /// The names of the headers that a verifier must understand.
     critical: Vec<String>,
     expiry: Option<i64>,
     chain: Vec<Vec<u8>>,
     timestamp: Option<Vec<u8>>,
 }
 
-/// The name of the only algorithm that a key may use.
+/// The name of the one algorithm that notation allows for a kind of key; `None` if notation does not accept the key.
 pub(super) fn algorithm_name(kind: KeyKind) -> Option<&'static str> {
     match kind {
         KeyKind::Rsa { bits: 2048 } => Some("PS256"),
@@ -101,7 +103,8 @@ pub(super) fn check(check: &mut Check<'_>, is_cose: bool, content: &[u8]) -> Ver
         return Ok(());
     }
     check_code_signing(leaf)?;
-    // The signer states its own signing time, so only a timestamp lets a signature outlive its certificate.
+    // Check the certificate at the time of a trusted timestamp, or else at the current time. The signing time in the
+    // envelope is ignored, because the signer can state any time.
     let authorities: Vec<_> = trust.timestamp_authorities.iter().collect();
     let stamped =
         envelope.timestamp.map(|token| timestamp::verify(&token, &envelope.signature, &authorities, &[]));
@@ -152,7 +155,7 @@ fn read_jws(content: &[u8]) -> Verified<Envelope> {
     })
 }
 
-/// `COSE_Sign1` of RFC 9052. The numbers are those of its algorithm registry.
+/// Reads a `COSE_Sign1` envelope (RFC 9052). The negative numbers come from the registry of COSE algorithms.
 fn read_cose(content: &[u8]) -> Option<Envelope> {
     let whole = Item::parse(content)?;
     let [Item::Bytes(header), unprotected, Item::Bytes(payload), Item::Bytes(signature)] = whole.items()
@@ -172,6 +175,8 @@ fn read_cose(content: &[u8]) -> Option<Envelope> {
     let critical = protected.get(&Item::Integer(COSE_CRITICAL))?.items().iter();
     let chain = unprotected.get(&Item::Integer(COSE_CHAIN))?.items().iter();
     Some(Envelope {
+        // The `Sig_structure` of COSE: a CBOR array of the text "Signature1", the protected header, empty external
+        // data, and the payload.
         message: [
             b"\x84\x6aSignature1".to_vec(),
             encode_bytes(header),

@@ -1,4 +1,7 @@
 //! Entries of Rekor, Sigstore's transparency log, with the log's proofs for them.
+//!
+//! There are two kinds of proof. A *promise* is the log's signature over an entry and its time. An *inclusion proof*
+//! shows that the entry is in the log's Merkle tree, whose size and root the log has signed in a *checkpoint*.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,10 +14,10 @@ use super::keyless::{Log, Signed};
 use super::{Base64, Verified, VerifyError, base64, json};
 use crate::keys::Certificate;
 
-/// The bytes of a log's id with which each signature of a checkpoint begins.
+/// Each signature of a checkpoint begins with this many bytes of the signer's id.
 const KEY_HINT_BYTES: usize = 4;
 
-/// The most signatures of a checkpoint that are read. The log and its witnesses each add one.
+/// The maximum number of signatures that are read from a checkpoint. The log and its witnesses each add one.
 const CHECKPOINT_SIGNATURES_MAX: usize = 32;
 
 /// An entry of a log.
@@ -24,14 +27,14 @@ pub(super) struct LogEntry {
     time: u64,
     index: u64,
     pub log_id: Vec<u8>,
-    /// The signed entry timestamp. Rekor 2 makes none.
+    /// The signed entry timestamp. Version 2 of Rekor does not issue one.
     promise: Option<Vec<u8>>,
     proof: Option<InclusionProof>,
 }
 
 /// The path from an entry to the root of a Merkle tree (RFC 9162, section 2.1.3).
 struct InclusionProof {
-    /// The position in the tree, which differs from the index in a log with several trees.
+    /// The position in the tree, which differs from the entry's `index` if the log has several trees.
     position: u64,
     hashes: Vec<Base64>,
     /// The size and root of the tree, as a note that the log has signed.
@@ -39,7 +42,7 @@ struct InclusionProof {
 }
 
 impl LogEntry {
-    /// Reads the annotation of a signature under cosign's tag.
+    /// Reads an entry from the annotation of a signature that cosign stores under a `.sig` tag.
     pub(super) fn from_annotation(text: &str) -> Verified<Self> {
         let Annotation { signed_entry_timestamp, payload } = json(text.as_bytes(), "its log entry")?;
         Ok(Self {
@@ -52,7 +55,8 @@ impl LogEntry {
         })
     }
 
-    /// Reads an entry of a bundle. Version 0.1 needs the promise, and later ones the inclusion proof.
+    /// Reads an entry from a Sigstore bundle. In bundles of version 0.1 the promise is enough. Later versions need the
+    /// inclusion proof (`needs_proof`).
     pub(super) fn from_bundle(entry: &Value, needs_proof: bool) -> Verified<Self> {
         let unreadable = |source| VerifyError::Json { what: "its log entry", source };
         let entry = BundleEntry::deserialize(entry).map_err(unreadable)?;
@@ -70,7 +74,8 @@ impl LogEntry {
         Ok(Self { body, time: entry.integrated_time.0, index: entry.log_index.0, log_id, promise, proof })
     }
 
-    /// Checks each proof, and that the entry records this signature. Returns the time that it proves, if any.
+    /// Checks each proof, and that the entry records this signature. Returns the time of the entry, if a promise proves
+    /// it.
     pub(super) fn verify(&self, log: &Log, leaf: &Certificate, signed: &Signed<'_>) -> Verified<Option<i64>> {
         if self.promise.as_ref().is_some_and(|promise| !self.is_promised(log, promise)) {
             return Err(VerifyError::Untrusted("its log entry was changed after the log signed it"));
@@ -104,13 +109,15 @@ impl LogEntry {
 }
 
 impl InclusionProof {
-    /// The root of a tree of `size` entries that has `body`; `None` if the path does not fit such a tree.
+    /// Computes the root hash from the entry `body` and the path. `None` if the path does not fit a tree of `size`
+    /// entries.
     fn root(&self, body: &[u8], size: u64) -> Option<Vec<u8>> {
         if self.position >= size {
             return None;
         }
         let mut last = size - 1;
         let mut position = self.position;
+        // The hash of a leaf has the prefix 0, and the hash of an inner node has the prefix 1.
         let mut hash = Hash::Sha256.of(&[&[0], body].concat());
         for Base64(sibling) in &self.hashes {
             if last == 0 || sibling.len() != hash.len() {
@@ -182,7 +189,7 @@ fn records(body: &Value, leaf: &Certificate, signed: &Signed<'_>) -> Option<bool
             bytes("/dsseV002/signatures/0/verifier/x509Certificate/rawBytes")?,
             message.has_payload_digest(&bytes("/dsseV002/payloadHash/digest")?),
         ),
-        // This kind encodes the signature twice.
+        // This kind encodes the signature in base64 twice.
         ("intoto", "0.0.2") => (
             base64(str::from_utf8(&bytes("/content/envelope/signatures/0/sig")?).ok()?).ok()?,
             pem("/content/envelope/signatures/0/publicKey")?,
@@ -235,7 +242,8 @@ struct Promise {
     signed_entry_timestamp: Base64,
 }
 
-/// An inclusion proof in a bundle. Its copies of the checkpoint's size and root are not signed, and so are not read.
+/// An inclusion proof in a bundle. The JSON also repeats the size and root of the tree, but those copies are unsigned
+/// and are ignored.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct BundleProof {

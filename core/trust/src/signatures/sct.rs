@@ -8,13 +8,14 @@ use super::keyless::Log;
 use crate::der::{OID, Reader, SEQUENCE, encode};
 use crate::keys::Certificate;
 
-/// The extension with the timestamps.
+/// The object identifier of the certificate extension that holds the SCTs.
 pub(super) const SCT_LIST: &[u8] = b"\x2b\x06\x01\x04\x01\xd6\x79\x02\x04\x02";
 
-/// The tag of the extensions in a certificate.
+/// The DER tag of the extensions in a certificate.
 pub(super) const EXTENSIONS: u8 = 0xa3;
 
-/// Whether one of `logs` has promised to publish `leaf`, as one of `authorities` issued it.
+/// Whether one of `logs` has promised to publish `leaf`. Each SCT is such a promise. It also covers the key of the
+/// issuer, which must be among `authorities`.
 pub(super) fn is_logged<'a>(
     leaf: &Certificate,
     authorities: impl Iterator<Item = &'a Certificate>,
@@ -41,7 +42,7 @@ pub(super) fn is_logged<'a>(
         .any(|issuer| timestamps.into_iter().flatten().any(|sct| is_valid(sct, issuer)))
 }
 
-/// What a log signs for a precertificate.
+/// The bytes that a log signs in an SCT. The precertificate is the certificate before the SCTs were added.
 fn signed_bytes(
     sct: &SignedCertificateTimestamp<'_>,
     issuer: &Certificate,
@@ -54,6 +55,7 @@ fn signed_bytes(
         &sct.timestamp.to_be_bytes(),
         PRECERTIFICATE,
         &Hash::Sha256.of(issuer.public_key().spki_der()),
+        // This length has three bytes.
         &(precertificate.len() as u32).to_be_bytes()[1..],
         precertificate,
         &(sct.extensions.0.len() as u16).to_be_bytes(),

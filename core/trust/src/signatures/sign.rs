@@ -15,7 +15,7 @@ use super::{
 use crate::der::{BIT_STRING, INTEGER, OCTET_STRING, OID, SEQUENCE, SET, encode};
 use crate::keys::{Certificate, KeyKind, PrivateKey};
 
-/// Tags of DER.
+/// The DER tag of a UTF-8 string. The next two constants are the tags of the two time formats.
 const UTF8_STRING: u8 = 0x0c;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
@@ -29,7 +29,8 @@ pub struct Artifact {
 }
 
 impl Artifact {
-    /// Wraps a GPG signature as a referrer of `image`, so that it travels and is collected like other signatures.
+    /// Wraps a GPG signature as a referrer of `image`, so that it is copied and garbage-collected like other
+    /// signatures.
     pub fn simple_signing(image: &Descriptor, signature: Vec<u8>) -> Self {
         Self::referrer(image, SIMPLE_SIGNING, SIMPLE_SIGNING, signature, json!({}))
     }
@@ -62,12 +63,16 @@ fn describe(media_type: &str, bytes: &[u8]) -> Descriptor {
 #[derive(Debug)]
 pub struct Signer {
     key: PrivateKey,
+    /// The certificate of the key, followed by its issuers in order. May be empty.
     chain: Vec<Certificate>,
 }
 
 impl Signer {
-    /// `others` holds the certificate of the key and those of its authorities, in any order. If it is empty, a
-    /// self-signed certificate is derived from the key, always the same one. `now` is in seconds since 1970.
+    /// Creates a signer.
+    ///
+    /// `others` holds the certificate of the key and the certificates of its authorities, in any order. If `others` is
+    /// empty, a self-signed certificate is derived from the key. The same key always gives the same certificate. `now`
+    /// is in seconds since 1970.
     pub fn new(key: PrivateKey, mut others: Vec<Certificate>, now: i64) -> Result<Self, SignError> {
         if others.is_empty() {
             return Ok(Self { chain: Vec::from_iter(self_signed(&key)), key });
@@ -99,7 +104,7 @@ impl Signer {
         Some(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
     }
 
-    /// Signs `image`, which clients know as the repository `name`.
+    /// Signs `image`. `name` is the image's repository, as clients address it.
     pub fn sign(
         &self,
         format: Format,
@@ -204,8 +209,10 @@ impl Signer {
     }
 }
 
-/// A certificate for signing code that depends on nothing but the key, so that it need not be stored. Trust stores
-/// compare its bytes, so they must never change. `None` if the key does not sign deterministically.
+/// Makes a self-signed code-signing certificate. `None` if the key does not sign deterministically.
+///
+/// The certificate depends only on the key, so it need not be stored. Trust stores compare certificates byte by byte,
+/// so the output of this function must never change.
 fn self_signed(key: &PrivateKey) -> Option<Certificate> {
     let sequence = |parts: &[&[u8]]| encode(SEQUENCE, parts);
     let oid = |number: &[u8]| encode(OID, &[number]);
@@ -223,6 +230,7 @@ fn self_signed(key: &PrivateKey) -> Option<Certificate> {
     let not_before = encode(UTC_TIME, &[b"000101000000Z"]);
     let not_after = encode(GENERALIZED_TIME, &[b"29991231235959Z"]);
     let validity = sequence(&[&not_before, &not_after]);
+    // The BOOLEAN true in DER.
     let critical = [1, 1, 0xff];
     let digital_signature = encode(BIT_STRING, &[&[7, 0x80]]);
     let key_usage =
@@ -238,8 +246,10 @@ fn self_signed(key: &PrivateKey) -> Option<Certificate> {
     Certificate::from_der(&sequence(&[&signed, &algorithm, &encode(BIT_STRING, &[&[0], &signature])])).ok()
 }
 
-/// Adds the signatures of `current` that `new` lacks to `new`. `None` if `new` can be used as it is: it has all of
-/// them, it adds none of its own, or one of the two is not a manifest of cosign.
+/// Merges two cosign manifests: the result is `new`, plus the signatures that only `current` has.
+///
+/// Returns `None` if `new` can be used as it is. That is the case if `new` already has all signatures of `current`, if
+/// `new` adds no signature, or if either manifest is not a cosign manifest.
 pub fn merge_cosign_manifests(current: &[u8], new: &[u8]) -> Option<Bytes> {
     let current: Value = serde_json::from_slice(current).ok()?;
     let mut merged: Value = serde_json::from_slice(new).ok()?;

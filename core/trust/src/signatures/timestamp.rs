@@ -1,4 +1,5 @@
-//! Timestamps of RFC 3161, which prove when a signature existed.
+//! Timestamps of RFC 3161, which prove that a signature existed at a certain time. A timestamp authority issues each
+//! timestamp as a signed *token*.
 
 use x509_parser::prelude::{ASN1Time, FromDer};
 
@@ -8,7 +9,9 @@ use super::{Verified, VerifyError};
 use crate::der::{INTEGER, OCTET_STRING, OID, Reader, SEQUENCE, SET, encode};
 use crate::keys::Certificate;
 
+/// The object identifier of `TSTInfo`, the content of a token.
 const TST_INFO: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x10\x01\x04";
+/// The object identifier of the signed attribute that holds the digest of the content.
 const MESSAGE_DIGEST: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x09\x04";
 const GENERALIZED_TIME: u8 = 0x18;
 
@@ -30,19 +33,23 @@ impl StatedDigest<'_> {
 
 /// The parts of a token that are checked.
 struct Token<'a> {
-    /// The signed `TSTInfo`, and its digest according to the signed attributes.
+    /// The `TSTInfo`, which states the time and the imprint.
     info: &'a [u8],
+    /// The digest of `info` according to the signed attributes.
     info_digest: StatedDigest<'a>,
     /// The digest of what was stamped.
     imprint: StatedDigest<'a>,
     time: i64,
     certificates: Vec<&'a [u8]>,
+    /// The signed attributes, which `signature` covers.
     attributes: &'a [u8],
     signature: &'a [u8],
 }
 
-/// The time, in seconds since 1970, at which an authority stamped `stamped`. `known` are certificates that the token
-/// need not carry. `token` may also be the whole response of the authority.
+/// Verifies that `token` is a timestamp for the bytes `stamped`, and returns its time in seconds since 1970.
+///
+/// The authority's chain must lead to one of `trusted`. `known` supplies certificates that the token may leave out.
+/// `token` may also be the whole response of the authority.
 pub(super) fn verify(
     token: &[u8],
     stamped: &[u8],
@@ -55,6 +62,7 @@ pub(super) fn verify(
     }
     let mut certificates = read_chain(&token.certificates)?;
     certificates.extend_from_slice(known);
+    // The signature covers the attributes with the tag of a SET, although the token stores them with the tag `[0]`.
     let signed = encode(SET, &[token.attributes]);
     let signer = certificates
         .iter()
@@ -123,6 +131,7 @@ fn read(token: &[u8]) -> Option<Token<'_>> {
     })
 }
 
+/// Reads the identifier of a hash algorithm. The identifiers of SHA-2 differ only in their last byte.
 fn hash(reader: &mut Reader<'_>) -> Option<Hash> {
     match reader.enter(SEQUENCE)?.take(OID)?.strip_prefix(b"\x60\x86\x48\x01\x65\x03\x04\x02")? {
         [1] => Some(Hash::Sha256),

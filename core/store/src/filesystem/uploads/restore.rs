@@ -1,4 +1,9 @@
-//! Restoring uploads after a restart: how much of their data is correct.
+//! Restores uploads after a restart, and finds out how much of their data is correct.
+//!
+//! An upload has a data file and a state file. The state file has two *slots*, each for one *record* of the upload's
+//! progress: the length and hash of the data. A record is *durable* if that data was synced first. The state file also
+//! stores the intermediate hash state at every *border*, which is a multiple of 256 KiB. A finished upload is
+//! *published*: its data file is renamed to the file of a blob.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -16,10 +21,10 @@ use crate::filesystem::reading::each_chunk;
 use crate::progress::RunningHashes;
 use crate::upload::{UploadId, UploadStatus};
 
-/// The status in the newest record of an upload, and all of its records.
+/// An upload on the disk: the status from its newest record, and the contents of both slots.
 type Found = (UploadStatus, [Option<SlotContents>; SLOTS]);
 
-/// All uploads on the disk, without reading their data. Remains of finished uploads are deleted.
+/// Lists all uploads on the disk, without reading their data. Remains of finished uploads are deleted.
 pub(crate) fn find(context: &Context) -> Result<Vec<Found>, StoreError> {
     let disk = context.disk();
     let mut found = Vec::new();
@@ -51,11 +56,12 @@ fn newest(slots: &[Option<SlotContents>; SLOTS]) -> Option<(usize, &SlotContents
     records(slots).max_by_key(|(_, record)| record.sequence)
 }
 
+/// The valid records, each with the index of its slot.
 fn records(slots: &[Option<SlotContents>; SLOTS]) -> impl Iterator<Item = (usize, &SlotContents)> {
     slots.iter().enumerate().filter_map(|(slot, record)| Some((slot, record.as_ref()?)))
 }
 
-/// Finds how much of the data is correct and truncates the rest. `None` if nothing is left of the upload.
+/// Finds how much of the data is correct and truncates the rest. Returns `None` if the upload no longer exists.
 ///
 /// Data up to the last durable record is not read. Data of later records, at most 64 MiB, is hashed, because a power
 /// failure may have changed it.
@@ -109,7 +115,8 @@ fn was_published(
     Ok(false)
 }
 
-/// Continues from the durable record `base`, or from `head` if the data up to there is correct.
+/// Continues the upload in its existing data file. Resumes from the newest record, `head`, if the data matches its
+/// hash, and otherwise from the durable record `base`.
 fn resume_in_place(
     context: &Context,
     base_slot: usize,
@@ -145,16 +152,17 @@ fn resume_in_place(
         synced_offset: base.status.offset,
         recorded_offset: progress.length(),
         borders: base.borders(),
-        // If hash states were lost, so was their checksum. A wrong one makes the next reader ignore the states.
+        // If the hash states could not be read, this checksum is wrong. That is safe, because the next reader then
+        // ignores the states.
         borders_crc: borders_crc.unwrap_or_default(),
     };
     Ok(Work::new(progress, marks, unsaved_states))
 }
 
-/// Copies the data of an upload that was never synced, less than 64 MiB, to a new file.
+/// Continues an upload that was never synced by copying its data (less than 64 MiB) to a new file.
 ///
-/// The old file cannot be used: after a power failure it may be the file of a published blob that still has its old
-/// name, and writing to it would damage the blob.
+/// The old file cannot be used: after a power failure a published blob may still be linked under the name of the
+/// upload's data file. Writing to that file would damage the blob.
 fn resume_from_copy(
     context: &Context,
     slot: usize,

@@ -1,4 +1,4 @@
-//! One upload in memory: its status, and the files that one job at a time works on.
+//! The in-memory state of one upload: its status and its files. Blocking jobs work on the files, one job at a time.
 
 use std::sync::Arc;
 
@@ -19,11 +19,12 @@ pub(crate) struct Session {
 }
 
 pub(crate) enum Stage {
-    /// The upload was found on the disk at startup, and its data has not been checked yet.
+    /// The upload was found on the disk at startup, and its data has not been checked yet. Holds the progress records
+    /// from the upload's state file.
     Dormant(Box<[Option<SlotContents>; SLOTS]>),
-    /// In use.
+    /// The upload is in use. `Work` has the operations on its files.
     Live(Box<Work>),
-    /// Published or cancelled.
+    /// The upload has become a blob, or was cancelled.
     Gone,
 }
 
@@ -31,10 +32,11 @@ impl Session {
     /// A new upload.
     pub(crate) fn live(status: UploadStatus, work: Work) -> Self {
         let stage = Arc::new(Mutex::new(Stage::Live(Box::new(work))));
+        // `true` marks the data as checked, because a new upload has none.
         Self { live_status: LiveStatus::new(status, true), stage }
     }
 
-    /// An upload that was found at the start.
+    /// An upload that was found on the disk at startup.
     pub(crate) fn dormant(status: UploadStatus, slots: [Option<SlotContents>; SLOTS]) -> Self {
         let stage = Arc::new(Mutex::new(Stage::Dormant(Box::new(slots))));
         Self { live_status: LiveStatus::new(status, false), stage }
@@ -45,7 +47,7 @@ impl Session {
         self.stage.clone().lock_owned().await
     }
 
-    /// The files of this upload. Its data is checked first if that was not done yet. Blocks.
+    /// Returns the files of this upload. The data of a dormant upload is checked first. Blocks.
     pub(crate) fn work<'a>(
         &self,
         context: &Context,

@@ -1,9 +1,9 @@
 //! The state file of an upload: how much of its data is known to be correct.
 //!
-//! It has two slots of 8 KiB, followed by the state of the SHA-256 hash at every 256 KiB of data, 32 bytes each. A slot
-//! has one record; if both are valid, the one with the higher sequence number counts. The slot that was synced last is
-//! never overwritten next, so an incomplete write only loses the newer record. Layout of a slot, version 1, integers
-//! little-endian:
+//! The file has two slots of 8 KiB, followed by the state of the SHA-256 hash at every 256 KiB of data, 32 bytes each.
+//! Each slot holds one record of the upload's progress. If both records are valid, the one with the higher sequence
+//! number counts. A write never goes to the slot that was synced last, so an incomplete write only loses the newer
+//! record. Layout of a slot, version 1, integers little-endian:
 //!
 //! ```text
 //! 4   "dku1"
@@ -30,6 +30,7 @@ use crate::upload::{SUBJECT_BYTES_MAX, UploadStatus};
 
 /// The first bytes of a slot.
 pub(crate) const MAGIC: &[u8; 4] = b"dku1";
+/// The bytes before the record in a slot: the magic, the length and the CRC-32.
 const FRAME_BYTES: usize = 12;
 
 /// Enough for the longest record: a repository of 255 bytes, a user name of 1,024 bytes (six times that in JSON in the
@@ -42,7 +43,7 @@ pub(crate) const SLOTS: usize = 2;
 /// The offset at which the hash states begin. The code calls them borders: one state for each 256 KiB boundary.
 const BORDERS_OFFSET: u64 = (SLOT_BYTES * SLOTS) as u64;
 
-/// Hash states that are read at once: 64 KiB.
+/// The number of hash states that are read at once, which makes 64 KiB.
 const BORDERS_READ: usize = 2048;
 
 /// The contents of a slot.
@@ -52,13 +53,13 @@ pub(crate) struct SlotContents {
     pub(crate) sequence: u64,
     /// Whether the data was synced before this was written.
     pub(crate) durable: bool,
-    /// The upload; its offset is the length of the data that this record covers.
+    /// The status of the upload. Its offset is the length of the data that this record covers.
     pub(crate) status: UploadStatus,
     /// The hash of that data.
     pub(crate) sha256: Sha256State,
-    /// CRC-32 of the hash states of that data in the file.
+    /// The CRC-32 of the hash states that this record covers.
     pub(crate) borders_crc: u32,
-    /// Set when the upload was about to be published under this digest.
+    /// The verified digest of the data, if the upload was complete and about to become a blob.
     pub(crate) sealed: Option<Digest>,
 }
 
@@ -94,7 +95,7 @@ mod v1 {
     }
 }
 
-/// Encodes a slot; at most [`SLOT_BYTES`].
+/// Encodes a slot. The result is at most [`SLOT_BYTES`] long.
 pub(crate) fn encode(record: &SlotContents) -> Vec<u8> {
     let stored = v1::Record {
         sequence: record.sequence,
@@ -164,13 +165,13 @@ pub(crate) fn read_slots(file: &dyn DiskFile) -> io::Result<[Option<SlotContents
     Ok([decode(first), decode(second)])
 }
 
-/// Writes one slot; not durable.
+/// Writes one slot, without syncing.
 pub(crate) fn write_slot(file: &dyn DiskFile, slot: usize, record: &SlotContents) -> io::Result<()> {
     assert!(slot < SLOTS, "a state file has two slots");
     write_all_at(file, &encode(record), (slot * SLOT_BYTES) as u64)
 }
 
-/// Writes hash states after the first `written` ones; not durable.
+/// Appends hash states, without syncing. `written` is the number of states that the file already has.
 pub(crate) fn write_borders(
     file: &dyn DiskFile,
     written: u64,

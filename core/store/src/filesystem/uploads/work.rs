@@ -1,4 +1,8 @@
 //! Operations on the files of an upload. All of them block.
+//!
+//! An upload has a data file and a state file. The state file stores *records* of the upload's progress, and the
+//! intermediate SHA-256 state at every *border*, which is a multiple of 256 KiB. A complete upload is *sealed* (its
+//! digest is verified and its data is synced) and then *published* (its data file becomes a blob).
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::sync::Arc;
@@ -18,8 +22,8 @@ use crate::filesystem::reading::each_chunk;
 use crate::progress::RunningHashes;
 use crate::upload::UploadId;
 
-/// The maximum number of bytes that one job writes and hashes: a few milliseconds of work, so that a takeover of the
-/// upload is noticed soon.
+/// The maximum number of bytes that one blocking job writes and hashes. This takes only a few milliseconds, so a writer
+/// soon notices when another request has taken over the upload.
 pub(crate) const WRITE_BYTES: usize = 1 << 20;
 
 /// Whether a record of an upload's progress survives a power failure.
@@ -33,11 +37,13 @@ enum Durability {
 /// The files of an upload and the hashes of its data.
 pub(crate) struct Work {
     pub(crate) progress: RunningHashes,
+    /// What has been written to the state file and synced so far.
     pub(crate) marks: Marks,
     /// Hash states that are not in the state file yet.
     pub(crate) unsaved_states: Vec<[u8; STATE_BYTES]>,
     /// Open while a request writes, so that idle uploads use no file descriptor.
     data: Option<Arc<dyn DiskFile>>,
+    /// The verified digest, while the upload is sealed.
     sealed: Option<Digest>,
     /// See [`NewUpload::resumable`](crate::NewUpload::resumable).
     pub(crate) resumable: bool,
@@ -65,12 +71,13 @@ impl Work {
         self.sealed.as_ref() == Some(digest)
     }
 
-    /// The chain list of the data that was sealed as `digest`.
+    /// The chain list of the data that was sealed as `digest`: the intermediate SHA-256 states with which each piece of
+    /// the blob can be verified. Digests of other algorithms have no such list.
     pub(crate) fn chain(&self, digest: &Digest) -> Option<ChainList> {
         if digest.algorithm() == Algorithm::Sha256 { self.progress.chain() } else { None }
     }
 
-    /// Called before more bytes are written: the sealed data is no longer complete.
+    /// Forgets the verified digest. Called before more bytes are written, because they change the digest.
     pub(crate) fn unseal(&mut self) {
         self.sealed = None;
     }
@@ -177,8 +184,9 @@ impl Work {
         }
         self.sync(context, live_status, &*data)?;
         if self.marks.synced_slot.is_some() {
-            // After a power failure, a record that revives this upload may still exist although the upload was
-            // published, with the data under both names. The digest in the record tells `restore` to check for that.
+            // Record the digest, because an earlier synced record could revive this upload after a power failure, even
+            // if the upload was published. The data file could then also be the file of the blob. The digest lets the
+            // recovery at startup detect this case.
             self.record(context, live_status, Durability::Synced, Some(digest))?;
         }
         self.sealed = Some(computed);
@@ -252,6 +260,7 @@ impl Work {
         Ok(())
     }
 
+    /// Handles an error from writing data. The upload can continue after a full disk, but any other error ends it.
     fn write_failed(&mut self, context: &Context, live_status: &LiveStatus, error: io::Error) -> StoreError {
         match StoreError::from(error) {
             StoreError::DiskFull => StoreError::DiskFull,
@@ -263,21 +272,23 @@ impl Work {
         self.fail_with(context, live_status, error.into())
     }
 
-    /// Marks the upload as failed and removes its files. After a failed write, its bytes on the disk are unknown. It
-    /// cannot be continued, and a restarted node must not find it, because the node would read the page cache instead
-    /// of the disk.
+    /// Marks the upload as failed and removes its files.
+    ///
+    /// After a failed write, the bytes on the disk are unknown, so the upload cannot continue. A restarted node must
+    /// not find the upload either, because its check of the data would read the page cache instead of the disk.
     fn fail_with(&mut self, context: &Context, live_status: &LiveStatus, error: StoreError) -> StoreError {
         tracing::error!(upload = %live_status.id(), %error, "cannot write an upload to the disk; the upload is cancelled");
         self.data = None;
         self.sealed = None;
         self.failed = Some(error.clone());
-        // Cleaning up is optional here; cancelling the upload tries it again and reports errors.
+        // Ignore errors here, because cancelling the upload retries the removal and reports them.
         let _ = remove_files(context, live_status);
         error
     }
 }
 
-/// Syncs a record. If it `is_first`, also syncs the names of the state file and its directory.
+/// Syncs a record. For the first synced record (`is_first`), also syncs the directory entries of the state file and of
+/// the upload's directory.
 fn sync_record(context: &Context, id: &UploadId, file: &dyn DiskFile, is_first: bool) -> io::Result<()> {
     file.sync_data()?;
     if is_first {
@@ -287,7 +298,8 @@ fn sync_record(context: &Context, id: &UploadId, file: &dyn DiskFile, is_first: 
     Ok(())
 }
 
-/// Deletes all files of an upload without syncing. If they return after a power failure, they expire again.
+/// Deletes all files of an upload without syncing. If the files reappear after a power failure, the upload expires
+/// later.
 pub(crate) fn remove_files(context: &Context, live_status: &LiveStatus) -> io::Result<()> {
     let id = live_status.id();
     // Remove the state file first: without it the upload is never resumed.

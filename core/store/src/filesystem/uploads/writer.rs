@@ -1,4 +1,5 @@
-//! Writes the body of one request: receives bytes while a job writes and hashes the previous ones.
+//! Writes the body of one request to an upload. The writer buffers new bytes while a blocking job writes and hashes the
+//! previous bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,14 +14,14 @@ use crate::error::StoreError;
 use crate::filesystem::context::Context;
 use crate::upload::UploadWriter;
 
-/// Shorter pieces are copied into one buffer, so that a slow client causes neither millions of writes nor a large
-/// receive buffer for each of its bytes.
+/// Pieces shorter than this are copied into one buffer. Otherwise a slow client could cause millions of writes, and
+/// each tiny piece would keep a large receive buffer alive.
 const COPY_BELOW_BYTES: usize = 8 * 1024;
 
 /// What a job did with its bytes.
 enum JobOutcome {
     Written,
-    /// The bytes were not written: the disk has no room unless caches free some.
+    /// The bytes were not written: the disk is full until caches free some space.
     Returned(Vec<Bytes>),
 }
 
@@ -28,20 +29,25 @@ enum JobOutcome {
 pub(crate) struct FilesystemWriter {
     context: Arc<Context>,
     session: Arc<Session>,
+    /// The upload's generation when this writer began. When another request takes over the upload, the generation grows
+    /// and this writer is *fenced*: its writes fail.
     generation: u64,
     /// Bytes received so far.
     offset: u64,
+    /// The buffered bytes that no job has taken yet.
     waiting: VecDeque<Bytes>,
+    /// The total length of `waiting` and `small`.
     waiting_bytes: usize,
     /// Small pieces that follow `waiting`.
     small: BytesMut,
     running: Option<oneshot::Receiver<Result<JobOutcome, StoreError>>>,
-    /// Whether the last job returned its bytes.
+    /// Whether the last job returned its bytes unwritten, so that disk space must be freed before the next job.
     needs_room: bool,
-    /// Whether bytes were written that no record covers yet.
+    /// Whether bytes were written that the upload's state file does not record yet.
     has_unrecorded_bytes: bool,
     failed: Option<StoreError>,
-    /// Whether dropping the writer spawns a task that writes the buffered bytes. False for the writer of that task.
+    /// Whether dropping the writer spawns a task that writes the buffered bytes. That task uses a second writer, for
+    /// which this is false.
     keeps_rest: bool,
 }
 
@@ -101,7 +107,8 @@ impl FilesystemWriter {
         batch
     }
 
-    /// Waits for the previous job, then starts the next one. A job that `is_last` also records the progress.
+    /// Waits for the previous job, then starts the next one. With `is_last`, the job also records the progress in the
+    /// upload's state file.
     async fn start_job(&mut self, is_last: bool) -> Result<(), StoreError> {
         self.finish_job().await?;
         let mut allocation = None;
