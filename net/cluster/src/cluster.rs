@@ -521,7 +521,7 @@ impl Cluster {
     }
 
     /// Whether this node was removed from a cluster, and has joined none since. The agents of that cluster (nodes that
-    /// pull from it for one machine) may still send requests to this node.
+    /// cache images for one machine) may still send requests to this node.
     pub fn was_removed(&self) -> bool {
         self.is_removed() || (!self.is_joined() && self.has_left.load(Ordering::SeqCst))
     }
