@@ -1,4 +1,4 @@
-//! The other nodes of the cluster as a source of blobs that this one still has to copy.
+//! The other nodes of the cluster as a source of blobs that this node still has to copy.
 
 use std::io;
 use std::ops::Range;
@@ -27,13 +27,13 @@ use crate::peers::exchange;
 /// How long a node may take to say whether it has a blob.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// How long a node is asked alone, before the next one is asked too (hedged request).
+/// How long to wait for a node's answer before the next node is asked too (hedged request).
 const ALONE_FOR: Duration = Duration::from_millis(500);
 
 /// How long a node may send nothing before another node continues the blob.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// Bytes that are received at once.
+/// The maximum number of bytes in one read from the connection.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// The other nodes of the cluster. There are none while the node is in no cluster.
@@ -45,14 +45,15 @@ pub struct ClusterSource {
 }
 
 impl ClusterSource {
-    /// The nodes that `cluster` knows.
+    /// Creates a source that asks the nodes that `cluster` knows.
     #[must_use]
     pub fn new(cluster: Arc<Cluster>) -> Arc<Self> {
         let traits = SourceTraits::new("cluster", SourceKind::Cluster);
         Arc::new(Self { cluster, traits, preferred: AtomicU64::new(0) })
     }
 
-    /// Finds a node, not named in `tried`, that sends a blob from `offset` on. Also returns the size of the blob.
+    /// Finds a node that sends a blob from `offset` on, and skips the nodes named in `tried`. Also returns the size of
+    /// the blob.
     async fn begin(
         &self,
         context: &RequestContext,
@@ -61,6 +62,7 @@ impl ClusterSource {
         tried: &[Arc<str>],
     ) -> Result<Option<(BlobSender, u64)>, SourceError> {
         let Some(member) = self.cluster.member() else { return Ok(None) };
+        // Ask other nodes only if the cluster's metadata lists the blob in this repository.
         let linked = member.replica.view().blob(&context.repository, digest);
         if linked.map_err(|error| SourceError::Unavailable(error.to_string()))?.is_none() {
             return Ok(None);
@@ -137,7 +139,7 @@ struct Sending {
     node: Node,
 }
 
-/// The name of a node with the beginning of its key, because host names need not be unique.
+/// The name of a node, followed by the beginning of its key. The key is added because host names need not be unique.
 fn name_of(node: &Node) -> Arc<str> {
     format!("{} {}", node.name, node.key.get(..8).unwrap_or(&node.key)).into()
 }
@@ -150,7 +152,7 @@ struct Download {
 }
 
 impl Download {
-    /// The first of `nodes` that has the blob.
+    /// Asks `nodes` in order, and returns the first node that answers that it has the blob.
     async fn find(&self, nodes: Vec<(u64, Node)>) -> Result<Option<Sending>, SourceError> {
         let mut waiting = nodes.into_iter();
         let mut asking = FuturesUnordered::new();

@@ -1,6 +1,10 @@
-//! The survey: every second, a member asks all other members for their status. The answers tell it their addresses,
-//! releases and settings, and whether it still belongs to the cluster. The survey bypasses the raft, because it must
-//! work without a quorum.
+//! The survey: every second, a member asks all other members for their status. From the answers, the member learns
+//! their addresses, releases and settings, and whether it still belongs to the cluster. The survey bypasses the raft,
+//! because it must work without a quorum.
+//!
+//! Each member sends an *announcement* with its addresses and its *profile* (its settings and the format versions that
+//! it understands). The *roster* is the file in which this node stores the profiles. A *record* is an encoded command
+//! in the raft log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,13 +28,15 @@ const SURVEY_EVERY: Duration = Duration::from_secs(1);
 /// How long a member may take to answer. The first election after a start waits this long for a dead machine.
 const ANSWER_MAX: Duration = Duration::from_millis(1_500);
 
-/// How long the previous address of a member may take to answer; within the sender's [`ANSWER_MAX`].
+/// How long to wait for an answer at the previous address of a member that announces a new one. The member waits
+/// meanwhile, so this limit is shorter than [`ANSWER_MAX`].
 const PREVIOUS_ADDRESS_MAX: Duration = Duration::from_secs(1);
 
-/// Whether an answer proves that the cluster has committed the removal of a member that has applied `applied` entries.
+/// Whether an answer proves that the cluster has committed the removal of this member. `applied` is the last log entry
+/// that this member has applied.
 ///
-/// A node that is behind may not have heard of the member yet. Earlier releases also deny every member while they start, so
-/// only their leader is believed.
+/// A node that is behind may not have heard of this member yet. Nodes of earlier releases, which send no announcement,
+/// also claim to know no member while they start. Such a node is therefore believed only if it is the leader.
 fn proves_removal(seen: &Seen, applied: u64) -> bool {
     !seen.knows_you && seen.applied >= applied && (seen.leads || seen.announcement.is_some())
 }
@@ -40,13 +46,14 @@ pub(crate) struct Survey {
     pub(crate) member: Arc<RaftMember>,
     /// Addresses of members from the configuration or from a token.
     pub(crate) seeds: Mutex<Vec<String>>,
+    /// For each other member, the number of surveys in a row in which it did not answer or accepted no changes.
     pub(crate) failed_surveys: Mutex<FailedSurveys>,
     /// Whether the leader sent a record of a later release.
     pub(crate) is_outdated: AtomicBool,
 }
 
 impl Survey {
-    /// Surveys until the stop, and logs each new problem once.
+    /// Repeats the survey until the node stops, and logs each new problem once.
     pub(crate) async fn keep_surveying(self: Arc<Self>) {
         let mut reported = Vec::new();
         while !self.member.stopping.is_requested() {
@@ -62,14 +69,16 @@ impl Survey {
 
     /// Exchanges announcements with all other members.
     pub(crate) async fn survey(&self) {
-        // Read the admission first, so that `applied` includes it.
+        // A node is admitted once it has received the cluster's state. Read that flag first, so that `applied` includes
+        // the log entry that admitted this node.
         let was_admitted = self.member.is_admitted();
         let applied = self.member.applied();
         let others = self.member.others();
         let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
         let answers = join_all(asking).await;
 
-        // Record who answers and who takes changes.
+        // Record which members answer and accept changes. This node is behind if another member accepts changes while
+        // this node cannot.
         let writable = answers.iter().map(|seen| seen.as_ref().is_some_and(|seen| seen.writable));
         let is_behind = self.member.check().is_err() && writable.clone().any(|is_writable| is_writable);
         self.member.contact.note_answers(is_behind);
@@ -87,7 +96,9 @@ impl Survey {
         // Called for its side effect: it records when this new member has copied everything.
         self.member.is_filling();
 
-        // Learn from the answers whether this node is excluded, and which candidates it may vote for.
+        // Learn from the answers whether this node is excluded, and which candidates it may vote for. A floor is the
+        // highest log entry that another member has applied; this node votes for no candidate with a shorter log. The
+        // raft groups of the metadata (the ledger) and of volumes each have a floor.
         let mut ledger_floor = 0;
         let mut volumes_floor = 0;
         let mut is_duplicate = false;
@@ -161,14 +172,16 @@ impl Survey {
         }
     }
 
-    /// Answers [`Request::Look`] of the node whose handshake proved `key`.
+    /// Answers the survey request ([`Request::Look`]) of another node. `key` is the key that the node proved in its
+    /// handshake.
     pub(crate) async fn answer_look(
         &self,
         key: &str,
         from: u64,
         announced: Option<Box<Announcement>>,
     ) -> Seen {
-        // A node that was still empty during a recovery joins afterwards under the same id.
+        // A recovery supersedes the members that it leaves out. Do not exclude such a node if it is a member again: a
+        // node that was still empty during the recovery joins afterwards under the same id.
         let was_left_behind = self.member.roster.get().superseded.contains(&from);
         let mut excludes_you =
             (was_left_behind && !self.member.has_member(from)).then_some(Exclusion::Superseded);
@@ -181,12 +194,14 @@ impl Survey {
             }
         }
         let seen = self.member.own_status();
-        // Only a node that follows the cluster can say who is not in it.
+        // Claim to know the sender while this node accepts no changes, because its list of members may then be
+        // outdated.
         let knows_you = !seen.writable || self.member.has_member(from);
         Seen { knows_you, excludes_you, ..seen }
     }
 
-    /// Accepts the addresses that a member announces, unless another process with its key runs at the previous ones.
+    /// Accepts the addresses that a member announces, unless another process with the same key still runs at the
+    /// member's previous addresses.
     pub(crate) async fn note_addresses(&self, known: &Node, addresses: &[String]) -> Result<(), Exclusion> {
         let has_moved =
             self.member.peers.announced(known).as_deref().unwrap_or(&known.addresses) != addresses;
@@ -203,7 +218,8 @@ impl Survey {
         Ok(())
     }
 
-    /// Stores the profile of a member. `None` stands for a release that announces nothing, also after a downgrade.
+    /// Stores the profile of a member. `None` removes the profile: the member runs a release that announces nothing,
+    /// perhaps after a downgrade.
     pub(crate) fn note_profile(&self, id: u64, profile: Option<Profile>) {
         self.member.roster.update(|roster| match profile {
             Some(profile) => drop(roster.profiles.insert(id, profile)),
@@ -254,7 +270,7 @@ impl RaftMember {
         })
     }
 
-    /// What a member is known to understand.
+    /// The format versions that a member is known to understand.
     pub(crate) fn versions_of(&self, id: u64) -> Versions {
         if id == self.id {
             return Versions::OWN;
@@ -267,8 +283,9 @@ impl RaftMember {
         self.versions_of(id).messages >= request.version()
     }
 
-    /// Refuses a record that some member could not apply, since that would stop its raft.
+    /// Refuses a record that some member could not apply, because the record would stop that member's raft.
     pub(crate) fn check_record(&self, record: &[u8]) -> Result<(), MemberError> {
+        // The first byte of a record is its version.
         let version = record.first().copied().unwrap_or(u8::MAX);
         match self.members().nodes.iter().find(|(id, _)| self.versions_of(**id).records < version) {
             Some((id, node)) => {

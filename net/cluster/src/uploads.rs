@@ -1,4 +1,7 @@
 //! Connects the [`shared_uploads`] of the store with the other nodes of the cluster.
+//!
+//! An unfinished upload is stored on one node, its *holder*. The client's next request may arrive at another node,
+//! which then finds the holder and connects to it.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +21,7 @@ use crate::entry::Node;
 use crate::member::Member;
 use crate::message::{Answer, Request};
 
-/// Another node of the cluster.
+/// Another node of the cluster, which may hold an upload.
 struct Holder {
     member: Arc<Member>,
     node: Node,
@@ -32,6 +35,7 @@ impl UploadHolder for Holder {
 }
 
 impl Holder {
+    /// Asks the node for the status of an upload; `None` if the node lacks the upload or does not answer.
     async fn find(self, id: &UploadId) -> Option<(Self, UploadStatus)> {
         let request = Request::FindUpload { id: id.to_string() };
         match self.member.peers.ask(&self.node, &request, &[], ANSWER_MAX).await {
@@ -61,13 +65,14 @@ impl UploadPeers for Cluster {
 }
 
 impl BlobCopies {
-    /// The status of an upload on this node, for another member.
+    /// Answers another member that asks for the status of an upload on this node.
     pub(crate) async fn held_upload(&self, id: &str) -> Option<HeldUpload> {
         let content = self.member.content.get()?;
         let status = content.blobs.upload(&id.parse().ok()?).await.ok()?;
         Some(status.into())
     }
 
+    /// Serves another member's request for an upload that this node holds.
     pub(crate) async fn serve_upload(
         &self,
         stream: &mut PeerStream,

@@ -1,4 +1,8 @@
-//! Exchanges the last uses of images between the members, for retention.
+//! Tells the members of a cluster when each image was last used on other members. Retention rules need these times to
+//! decide which images expire.
+//!
+//! Pulls are recorded in the ledger, the cluster's replicated metadata store. A member can also ask all other members
+//! for their uses directly.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -38,6 +42,8 @@ impl UsePeers for Cluster {
         failed: &mut HashSet<String>,
     ) -> Result<(), UsesUnavailable> {
         let Some(member) = self.member() else { return Ok(()) };
+        // `failed` names the members that did not answer an earlier call. Fail at once instead of waiting for them
+        // again.
         if let Some(label) = failed.iter().next() {
             return Err(UsesUnavailable::never_reported(label.clone()));
         }
@@ -60,6 +66,7 @@ impl Protection {
         Ok(registry.retention().uses(repository).await?)
     }
 
+    /// Asks one member for its uses in a repository, and merges them into the uses that this node knows.
     async fn gather_uses(
         &self,
         id: u64,
@@ -77,6 +84,7 @@ impl Protection {
         Err(UsesUnavailable::never_reported(node.label(id)))
     }
 
+    /// This node's registry; `None` while the node is starting.
     fn attached_registry(&self) -> Option<&InternalRegistry> {
         self.member.content.get().map(|content| &content.registry)
     }

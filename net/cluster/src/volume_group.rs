@@ -1,4 +1,4 @@
-//! The state of the raft group of volumes on this member. `volumes.rs` runs the group.
+//! This member's state in the raft group that orders the changes of volumes. `volumes.rs` runs the group.
 
 mod machine;
 
@@ -17,27 +17,31 @@ use crate::log::RaftLog;
 use crate::machine::Tickets;
 use crate::rollback::ElectionFloor;
 
-/// The directory of the group in that of the cluster.
+/// The name of the group's subdirectory in the cluster's directory.
 pub(crate) const DIRECTORY: &str = "volumes";
 
 /// The part of a member that serves volumes.
 pub(crate) struct MemberVolumes {
     pub(crate) directory: PathBuf,
+    /// The engine, which applies the commands to the volumes. It is set while the node starts.
     pub(crate) attached: OnceLock<Arc<Engine>>,
+    /// Empty until the group's raft has started on this node.
     pub(crate) group: OnceCell<Group>,
+    /// The last entry that a running member has applied. This node votes for no candidate with a shorter log.
     pub(crate) election_floor: Arc<ElectionFloor>,
 }
 
-/// This node in the raft group of volumes.
+/// The running raft of volumes on this node.
 pub(crate) struct Group {
     pub(crate) raft: openraft::Raft<Types, VolumeMachine>,
     pub(crate) log: RaftLog,
+    /// The proposed commands whose callers wait for the outcome.
     pub(crate) tickets: Arc<Tickets<Outcome>>,
     /// The number of the last applied entry.
     pub(crate) applied: watch::Receiver<u64>,
-    /// The number of the last entry that the engine has, or is being given.
+    /// The number of the last entry that the engine has begun to apply.
     pub(crate) begun: Arc<AtomicU64>,
-    /// Held by the leader while it changes the members.
+    /// The leader holds this lock while it changes the members.
     pub(crate) changing_members: tokio::sync::Mutex<()>,
 }
 
@@ -71,7 +75,7 @@ impl Group {
         self.raft.metrics().borrow_watched().current_leader
     }
 
-    /// The last entry that each other node has confirmed to this leader.
+    /// On the leader: the id of each other node, with the number of the last entry that the node has confirmed.
     pub(crate) fn replicated(&self) -> Vec<(u64, u64)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -1,5 +1,9 @@
-//! Volumes have a second raft group, with its own log and connections, so that their writes do not queue up before
-//! the commands of the registry. A cluster founds it with its first volume. Its members follow those of the ledger.
+//! Runs the raft group that orders the changes of volumes.
+//!
+//! The cluster's first raft group replicates the ledger, the registry's metadata. Volumes have a second group with its
+//! own log and connections, so that their writes do not delay the commands of the registry. A cluster founds the second
+//! group when its first volume is created, and keeps the members of both groups equal. The *engine* applies the group's
+//! commands to the volumes.
 
 mod membership;
 mod replicas;
@@ -25,17 +29,20 @@ use crate::volume_group::{Group, VolumeMachine};
 /// How long saving the state may take.
 const SAVE_MAX: Duration = Duration::from_secs(5);
 
-/// The election timeouts. They are longer than the ledger's, because large writes keep disks and links busy.
+/// The lower limit of the election timeout. Both limits are longer than the ledger's, because large writes keep disks
+/// and links busy.
 const ELECTION_MIN_MS: u64 = 500;
+/// The upper limit of the election timeout.
 const ELECTION_MAX_MS: u64 = 1_000;
 
-/// The log is in memory, too. At this size, its older half is cut.
+/// The size at which the older half of the log is cut off (purged). The limit is needed because the log is also kept in
+/// memory.
 const CUT_AT_BYTES: usize = 16 << 20;
 
-/// The least time between two cuts.
+/// The minimum time between two cuts, and between two requests for a snapshot.
 const CUT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a leader that stops waits for the next one.
+/// How long a leader that hands over waits for its successor.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
 /// Runs the second raft group, which orders the changes of volumes.
@@ -50,7 +57,7 @@ impl VolumeRaft {
         Arc::new_cyclic(|this| Self { member, this: this.clone() })
     }
 
-    /// Makes the volumes of this node those of its cluster.
+    /// Connects this node's engine to the cluster, which replicates the volumes from then on.
     pub(crate) async fn attach_volumes(self: &Arc<Self>, engine: Arc<Engine>) -> io::Result<()> {
         if self.member.volumes.attached.set(engine.clone()).is_err() {
             return Ok(());
@@ -58,7 +65,8 @@ impl VolumeRaft {
         engine.join(replicas::for_engine(self)).await.map_err(io::Error::other)?;
         let disk = self.member.runtime.disk.clone();
         let directory = self.member.volumes.directory.clone();
-        // Start the group if its directory exists: after a crash, the tables may not show its founding yet.
+        // Start the group if its directory exists: after a crash, the ledger may not show yet that the group was
+        // founded.
         let has_log = self.member.runtime.blocking("volumes-look", move || disk.stat(&directory).is_ok());
         if has_log.await.map_err(io::Error::other)? {
             self.start_volume_group().await?;
@@ -67,7 +75,7 @@ impl VolumeRaft {
         Ok(())
     }
 
-    /// Starts the raft, unless it runs.
+    /// Starts the raft, unless it is running already.
     async fn start_volume_group(&self) -> io::Result<&Group> {
         let engine = self.member.volumes.engine().ok_or_else(|| io::Error::other("the node is starting"))?;
         let start = async || {
@@ -92,7 +100,8 @@ impl VolumeRaft {
             let config = Config {
                 election_timeout_min: ELECTION_MIN_MS,
                 election_timeout_max: ELECTION_MAX_MS,
-                // The leader's own sync and those of the others then overlap.
+                // Send entries before the leader has synced them, so that all members sync their disks at the same
+                // time.
                 broadcast_submitted_on_append: Some(true),
                 ..Config::clone(&*config().map_err(io::Error::other)?)
             };
@@ -131,12 +140,12 @@ impl VolumeRaft {
         }
     }
 
-    /// Makes the state durable with the entries up to `index`. Returns whether that was done in time.
+    /// Saves a snapshot that includes the entries up to `index`. Returns whether that was done in time.
     async fn save_volumes(&self, group: &Group, index: u64) -> bool {
         let is_saved =
             || group.raft.metrics().borrow_watched().snapshot.map_or(0, |saved| saved.index) >= index;
         let until = self.member.runtime.clock.monotonic() + SAVE_MAX;
-        // The raft ignores the request while it saves an earlier state.
+        // Repeat the request, because the raft ignores it while it saves an earlier state.
         while !is_saved()
             && self.member.runtime.clock.monotonic() < until
             && group.raft.trigger().snapshot().await.is_ok()
@@ -146,7 +155,7 @@ impl VolumeRaft {
         is_saved()
     }
 
-    /// Makes everything durable that the engine has applied. Returns whether that was done in time.
+    /// Saves a snapshot with everything that the engine has applied. Returns whether that was done in time.
     async fn save_applied_volumes(&self) -> bool {
         match self.member.volumes.group.get() {
             Some(group) => self.save_volumes(group, group.begun.load(Ordering::SeqCst)).await,
@@ -154,7 +163,7 @@ impl VolumeRaft {
         }
     }
 
-    /// Whether all members are known to read the patches of volumes.
+    /// Whether all members are known to understand patches, which are sparse changes over a chunk of a volume.
     pub(crate) fn all_read_patches(&self) -> bool {
         self.member.members().nodes.keys().all(|id| self.member.versions_of(*id).volumes >= 1)
     }
@@ -177,7 +186,7 @@ impl VolumeRaft {
         }
     }
 
-    /// The number of voters, once no change is under way.
+    /// The number of voters; 0 while a membership change is under way.
     #[cfg(test)]
     pub(crate) fn volume_voters(&self) -> usize {
         let voters = self.member.volumes.group.get().map(|group| group.members().voters).unwrap_or_default();
@@ -186,7 +195,7 @@ impl VolumeRaft {
 
     /// Ends the raft.
     pub(crate) async fn stop_volumes(&self) {
-        // Waits for a start that is under way.
+        // Unlike `get`, this call waits for a start that is under way. Its initializer fails, so it starts nothing.
         if let Ok(group) = self.member.volumes.group.get_or_try_init(async || Err(())).await
             && let Err(error) = group.raft.shutdown().await
         {

@@ -1,4 +1,5 @@
-//! Asks the other members what their unfinished pushes rely on, before `gc --now` removes it.
+//! Asks the other members which blobs and manifests their unfinished pushes rely on, so that an immediate garbage
+//! collection (`gc --now`) does not remove them.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -17,8 +18,11 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 type Content = (RepositoryName, Digest);
 
 impl Protection {
-    /// See [`Membership::wanted_elsewhere`](dockless_registry::Membership::wanted_elsewhere). Does not wait for absent
-    /// members or older releases, because otherwise nobody could free a full disk.
+    /// Returns the items of `content` that pushes on other members rely on. See
+    /// [`Membership::wanted_elsewhere`](dockless_registry::Membership::wanted_elsewhere).
+    ///
+    /// Skips members of older releases and the members in `absent`, because otherwise nobody could free a full disk. A
+    /// member that does not answer is added to `absent`.
     pub(crate) async fn wanted_elsewhere(
         &self,
         content: Vec<Content>,

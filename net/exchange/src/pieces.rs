@@ -1,10 +1,12 @@
 //! Exchanges blobs that several members of a swarm fetch at the same time: each member passes on the pieces that it
 //! has.
 //!
-//! [`shared`] has the state of one blob. [`session`] exchanges that blob with one other member, and [`connect`] begins
-//! a session on a [`link`], the connection between two members. [`file`] stores the received pieces, and [`download`]
-//! returns them in order. [`first`] brings the first copy from an upstream registry, and [`review`] finds members that
-//! delay pieces. [`dockless_pieces`] makes the decisions.
+//! The module [`shared`] has the state of one blob. In [`session`], that blob is exchanged with one other member. The
+//! handshake of a session is in [`connect`], and the connection between two members is in [`link`].
+//!
+//! The module [`file`] stores the received pieces, and the module [`download`] returns them in order. The module
+//! [`first`] fetches a blob's first copy from an upstream registry, and the module [`review`] finds members that delay
+//! pieces. The crate [`dockless_pieces`] decides which piece goes where.
 
 mod chain;
 mod connect;
@@ -49,8 +51,10 @@ use self::queue::Queues;
 use self::shared::SharedBlob;
 use self::upload_limit::UploadLimit;
 
-/// How long a node that has received a blob counts as a relay, which is asked before the original holders. The holders
-/// are busy with the other layers of the image for about this long.
+/// How long a node that has received a blob counts as a relay, which other members ask before the blob's original
+/// sources.
+///
+/// Those sources are busy with the other layers of the image for about this long.
 const RELAY_FOR: Duration = Duration::from_secs(60);
 
 /// The maximum number of recently received blobs that are remembered.
@@ -64,26 +68,29 @@ pub struct Pieces {
     peers: Arc<Peers>,
     locator: Arc<Locator>,
     upload_limit: Option<Arc<UploadLimit>>,
-    /// Lets spans that a reader waits for go before pieces.
+    /// Gives spans (parts of layers that a running container waits for) priority over pieces.
     pub precedence: Precedence,
-    /// Decides which agent fetches content from its registry.
+    /// Decides which agent fetches content from the upstream registry. An agent is a node that fetches with its
+    /// client's login.
     pub election: FetcherElection,
     /// Assigns the places in chains, the lines of nodes along which pieces are passed on.
     pub queues: Queues,
     directory: PathBuf,
+    /// The running exchanges, by the digest of their blob.
     blobs: Mutex<HashMap<Digest, Weak<SharedBlob>>>,
-    /// Wakes the review when an exchange begins.
+    /// Wakes the task that reviews the exchanges when an exchange begins.
     inserted: Notify,
+    /// Tracks the members that delay pieces.
     laggards: Mutex<Laggards<NodeId>>,
     /// This node's place in the chain. Lock it before the state of any blob.
     chain: Mutex<Chain<NodeId>>,
     ticketing: Ticketing,
-    /// Held while a file for pieces is opened, so that two downloads of a blob get the same one.
+    /// Held while a file for pieces is opened, so that two downloads of a blob get the same file.
     opening: tokio::sync::Mutex<()>,
     links: Links,
     /// The running uploads of all exchanges.
     uploads: Mutex<Slots>,
-    /// The bytes of all blobs that have arrived.
+    /// The number of bytes that have arrived, over all blobs.
     arrived: AtomicU64,
     /// When the last piece of each blob arrived.
     relayed: Lru<Digest, Duration>,
@@ -92,7 +99,7 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// Received pieces are stored in `directory`.
+    /// Creates the state without any exchange. Received pieces are stored in `directory`.
     pub fn new(peers: Arc<Peers>, locator: Arc<Locator>, directory: PathBuf) -> Arc<Self> {
         let limit = |limit| UploadLimit::new(peers.runtime.clock.clone(), limit);
         Arc::new(Self {
@@ -199,7 +206,7 @@ impl Pieces {
         }
     }
 
-    /// The blobs that are exchanged now.
+    /// The progress of the running exchanges. `name` returns the display name of a node.
     pub fn transfers(&self, name: impl Fn(&NodeId) -> String) -> Vec<Transfer> {
         let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
         blobs.iter().map(|blob| blob.progress(&name)).collect()
@@ -213,19 +220,22 @@ impl Pieces {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Option<Arc<SharedBlob>> {
+        // A guest, a node that is not a member of the swarm, has its own access rules.
         if self.peers.guest.is_some() {
             return self.blob_for_guest(node, digest).await;
         }
         let member = self.peers.discovery.member(node);
         let clock = &self.peers.runtime.clock;
         let until = clock.monotonic() + INTRODUCED_WITHIN / 2;
-        // The upstream registry may take a moment to begin.
+        // If this node is fetching the blob, wait for its exchange, because the upstream registry may take a moment to
+        // respond.
         while self.is_fetched_here(digest) && self.find(digest).is_none() && clock.monotonic() < until {
             clock.sleep(Duration::from_millis(20)).await;
         }
         if let Some(blob) = self.find(digest) {
             return self.peers.sharing.may_read(member.as_ref(), &blob.repository).then_some(blob);
         }
+        // Find a repository that has the blob and that the member may read.
         let shared = self.peers.sharing.shared_holder(member.as_ref(), digest).ok()??;
         if !self.peers.sharing.may_read(member.as_ref(), repository) && shared != *repository {
             tracing::debug!(%digest, %shared, "serving a blob from another shared repository that links it");

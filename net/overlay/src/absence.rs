@@ -1,11 +1,14 @@
 //! Decides whether lost members may have had all copies of a repository.
+//!
+//! The copies are on the repository's *replica holders*: the member that wrote the repository, and the members whose
+//! positions are closest to the repository's key.
 
 use std::collections::BTreeSet;
 
 use crate::Position;
 use crate::placement::{Candidate, rank};
 
-/// A storage member, and the time during which a node knew it to be there.
+/// A storage member, and the time during which a node knew it to be present.
 #[derive(Clone, Copy, Debug)]
 pub struct Presence<'a> {
     /// The member.
@@ -14,11 +17,12 @@ pub struct Presence<'a> {
     pub met_ms: u64,
     /// When it was last seen: now, unless it is disconnected.
     pub seen_ms: u64,
-    /// Whether it is unreachable, and was lost recently enough to cast doubt.
+    /// Whether it is unreachable, and was lost so recently that a repository which cannot be found may have been on it.
     pub is_lost: bool,
 }
 
-/// Whether the replica holders of a repository were lost within `together_ms`, before others could replace them.
+/// Whether all replica holders of the repository at `key` may have been lost within `together_ms` of each other, before
+/// other members could replace them.
 #[must_use]
 pub fn replica_holders_lost_together(
     key: Position,
@@ -28,6 +32,8 @@ pub fn replica_holders_lost_together(
 ) -> bool {
     let lost = || members.iter().filter(|member| member.is_lost);
     let times: BTreeSet<u64> = lost().map(|member| member.seen_ms).collect();
+    // For each time of a loss, take the group of members that were lost from then on within `together_ms`. Check
+    // whether the group includes all replica holders of that time.
     times.into_iter().any(|at_ms| {
         let group: Vec<_> =
             lost().filter(|member| (at_ms..=at_ms + together_ms).contains(&member.seen_ms)).collect();
@@ -37,11 +43,13 @@ pub fn replica_holders_lost_together(
         let is_in_group = |node: &_| group.iter().any(|member| member.candidate.node == *node);
         let present = members.iter().filter(|member| (member.met_ms..=member.seen_ms).contains(&at_ms));
         let present: Vec<Candidate<'_>> = present.map(|member| member.candidate).collect();
-        // One replica holder is the writer, which may be any member. Rank without zones first, as earlier releases do.
+        // One replica holder is the writer, which may be any member. So only the other `copies - 1` holders are checked
+        // here. This first ranking ignores zones, as earlier releases do.
         let without_zones = present.iter().map(|candidate| Candidate { zone: "", ..*candidate }).collect();
         if rank(key, None, without_zones).nodes.iter().take(copies - 1).all(is_in_group) {
             return true;
         }
+        // With zones, the ranking depends on the writer's zone. Try one lost member of each zone as the writer.
         let mut zones = BTreeSet::new();
         let writers = group.iter().map(|member| member.candidate).filter(|writer| zones.insert(writer.zone));
         let mut rankings = writers.map(|writer| rank(key, Some(writer.node), present.clone()));

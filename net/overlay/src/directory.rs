@@ -1,4 +1,10 @@
-//! A member's directory: which members hold, read and change each repository. It is filled from their queries.
+//! A member's directory: which members hold, read and change each repository. The directory is filled from the queries
+//! of those members.
+//!
+//! A *claim* says what a member, the *holder*, has of a repository. A *writer* is a member that changes the
+//! repository's *names*, which are its tags and manifest digests. A repository is *hot* if it has too many readers to
+//! notify of a change. Readers then get *leases*, which let them reuse an answer for a short time, and a writer waits
+//! until those leases have ended.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,13 +15,14 @@ use serde::{Deserialize, Serialize};
 use crate::table::{MEMBERS_MAX, NEIGHBOURS, closest};
 use crate::{LEASE, Position};
 
-/// The number of members that a lookup asks for one reason, such as being a writer.
+/// The maximum number of members of one kind, such as writers, that a lookup asks.
 pub const ASKED_MAX: usize = 32;
 
-/// The number of storage members closest to a repository that every lookup reaches.
+/// Every lookup reaches this many of the storage members that are closest to the repository.
 pub const DIRECTORY_MEMBERS: usize = 3;
 
-/// How long a node reuses answers, unless a writer revokes them: clients request a tag several times in one pull.
+/// How long a node reuses answers, unless a writer revokes them. Reuse helps because clients request a tag several
+/// times in one pull.
 pub const ANSWERS_REUSED_FOR: Duration = Duration::from_secs(1);
 
 /// How long a repository stays hot after it had more readers than a writer could notify.
@@ -23,28 +30,32 @@ const HOT_FOR: Duration = Duration::from_secs(5);
 
 /// A member that lookups only pass through holds a lease if it has more readers per second than this.
 ///
-/// In a large swarm, hundreds of members share the first step, so each sees a small part of the readers.
+/// In a large swarm, the first steps of the lookups are spread over hundreds of members, so each of those members sees
+/// only a small part of the readers.
 const PASSING_READERS_MAX: usize = 2;
 
-/// How long a member counts as a writer after its announcement: longer than the rest of any push takes.
+/// How long a member counts as a writer after it has announced a change. This is longer than the rest of any push
+/// takes.
 const CHANGING_FOR: Duration = Duration::from_secs(60);
 
 /// How long a claim holds. Holders repeat it every hour.
 const CLAIMED_FOR: Duration = Duration::from_secs(3 * 3600);
 
-/// How long a reader is named to others, as one that probably has pulled the repository.
+/// How long a reader stays listed. Other members are told of it because it has probably pulled the repository.
 const READ_FOR: Duration = Duration::from_secs(600);
 
 /// The number of holders, of readers and of writers that are remembered for one repository.
 const LISTED_MAX: usize = 2 * ASKED_MAX;
 
-/// The number of readers and holders of copies in one listing: the neighbours of an exchange of pieces.
+/// The size of the sample of readers in one listing, and twice the size of its sample of holders with pulled copies.
+/// The asking member exchanges pieces of blobs with these members.
 const SAMPLED: usize = 16;
 
 /// The number of tags of a repository whose last writer is remembered.
 const ANNOUNCED_MAX: usize = 4;
 
-/// The number of repositories with an entry, of a few hundred bytes unless many members use it.
+/// The maximum number of repositories with an entry. An entry takes a few hundred bytes, unless many members use the
+/// repository.
 const ENTRIES_MAX: usize = 100_000;
 
 /// What a member has of a repository, from the least to the most important.
@@ -53,13 +64,14 @@ const ENTRIES_MAX: usize = 100_000;
 pub enum Claim {
     /// Content that it has pulled.
     Copy,
-    /// Images of an engine or another registry, whose tags are in no ledger.
+    /// Images in a container engine or in another registry. Their tags are not in any member's metadata store.
     Engine,
-    /// A part of the blobs of a spread repository.
+    /// A part of the blobs of a repository that is so large that it is spread over many members.
     Part,
-    /// The repository as its replica holder.
+    /// A replica of the repository. The member is one of the repository's replica holders.
     Replica,
-    /// Changes of its own that the replica holders may lack, or that it keeps.
+    /// Changes that were made on the member itself. Either the replica holders may still lack them, or the member keeps
+    /// them anyway.
     Original,
 }
 
@@ -85,9 +97,11 @@ pub struct Listing {
     pub writers: Vec<NodeId>,
     /// The members that have the repository, the most important first.
     pub holders: Vec<(NodeId, Claim)>,
-    /// For a change, the members that still reuse an answer; otherwise some that have read the repository lately.
+    /// If the query announces a change, these are the members that still reuse an answer. Otherwise they are a sample
+    /// of the recent readers.
     pub readers: Vec<NodeId>,
-    /// For a change, whether leases may be running; otherwise whether this member grants one.
+    /// If the query announces a change, this says whether leases may be running. Otherwise it says whether this member
+    /// grants a lease.
     pub is_hot: bool,
 }
 
@@ -107,7 +121,7 @@ pub struct Handover<K> {
     pub left: Duration,
 }
 
-/// The entries of one member, by the distance and name of the repository.
+/// The directory of one member. The key of an entry is the repository's distance from that member, and its name.
 #[derive(Debug)]
 pub struct Directory<K> {
     own: Position,
@@ -124,10 +138,12 @@ struct RepositoryEntry {
     writers: BTreeMap<NodeId, Duration>,
     /// The tags that were last announced, the latest first.
     announced: VecDeque<(Box<str>, Stamp)>,
+    /// When the repository stops being hot; `None` if it never was hot.
     hot_until: Option<Duration>,
 }
 
 impl RepositoryEntry {
+    /// Records a claim. If there are too many claims, drops the least important one.
     fn hold(&mut self, node: NodeId, claim: Claim, until: Duration) {
         self.holders.insert(node, (claim, until));
         if self.holders.len() > LISTED_MAX
@@ -137,6 +153,7 @@ impl RepositoryEntry {
         }
     }
 
+    /// The readers that may still be reusing an answer.
     fn reusing(&self, now: Duration) -> impl Iterator<Item = NodeId> {
         self.readers.iter().take_while(move |(_, at)| now <= *at + ANSWERS_REUSED_FOR).map(|(node, _)| *node)
     }
@@ -202,7 +219,8 @@ impl<K: Ord + Clone> Directory<K> {
             entry.hot_until = entry.hot_until.max(Some(now + HOT_FOR));
         }
 
-        // List the others: the important holders and some with copies, the latest writers, and readers.
+        // Build the listing without the asking member. It has the important holders, a sample of the holders with
+        // pulled copies, the latest writers, and readers.
         let mut holders: Vec<_> = entry.holders.iter().filter(|(holder, _)| **holder != node).collect();
         holders.sort_unstable_by_key(|(_, claim)| std::cmp::Reverse(**claim));
         let important = holders.iter().take(ASKED_MAX).filter(|(_, (claim, _))| *claim > Claim::Copy).count();
@@ -213,7 +231,8 @@ impl<K: Ord + Clone> Directory<K> {
         let (mut readers, is_hot) = if query.is_change {
             (entry.reusing(now).collect(), entry.may_be_leased(now))
         } else {
-            // Each member gets other neighbours, so that pieces spread along a random graph.
+            // List the readers whose ids are closest to the asking member's id. Each member thus gets different
+            // readers, and pieces of blobs spread along a random graph.
             let readers = entry.readers.iter().map(|(reader, _)| (*reader, Position(prefix(reader))));
             (closest(Position(prefix(&node)), readers, SAMPLED + 1), is_hot)
         };
@@ -226,7 +245,8 @@ impl<K: Ord + Clone> Directory<K> {
         }
     }
 
-    /// Records that a member is about to change a tag, with the time by this node's clock.
+    /// Records that a member is about to change a tag. `announcement` has that member's id, and the time by this node's
+    /// clock.
     pub fn announce(&mut self, key: Position, name: &K, tag: &str, announcement: Stamp) {
         let announced = &mut self.entry(key, name).announced;
         announced.retain(|(known, _)| **known != *tag);
@@ -250,7 +270,8 @@ impl<K: Ord + Clone> Directory<K> {
         writers.filter(|(_, until)| now < **until).map(|(writer, _)| *writer).collect()
     }
 
-    /// Whether this member, which knows `members` others, should hold a lease for them.
+    /// Whether this member, which knows `members` others, has so many readers of a repository that it should hold a
+    /// lease for them.
     #[must_use]
     pub fn has_many_readers(&self, key: Position, name: &K, members: usize, now: Duration) -> bool {
         self.find(key, name).is_some_and(|entry| {
@@ -261,7 +282,8 @@ impl<K: Ord + Clone> Directory<K> {
         })
     }
 
-    /// Records that other members may have granted leases, for as long as a change that was announced now may take.
+    /// Records that other members may have granted leases. The record lasts as long as a change that was announced now
+    /// may take.
     pub fn note_leases(&mut self, key: Position, name: &K, now: Duration) {
         let entry = self.entry(key, name);
         entry.hot_until = entry.hot_until.max(Some(now + CHANGING_FOR));
@@ -273,7 +295,8 @@ impl<K: Ord + Clone> Directory<K> {
         self.find(key, name).is_some_and(|entry| entry.may_be_leased(now))
     }
 
-    /// The entries in the neighbourhood of this member. It has other entries only because lookups passed it.
+    /// The entries in the neighbourhood of this member. The more distant entries exist only because lookups passed
+    /// through this member.
     fn near(&self, neighbours: &[Neighbour]) -> impl Iterator<Item = (&(u64, K), &RepositoryEntry)> {
         let distances = neighbours.iter().map(|(_, position, _)| self.own.distance(*position));
         let radius =
@@ -287,7 +310,9 @@ impl<K: Ord + Clone> Directory<K> {
         holders.filter(|(_, (claim, _))| *claim >= Claim::Replica).map(|(node, _)| *node)
     }
 
-    /// The claims for members that have become responsible for them, or have restarted. Both lists include this member.
+    /// The claims to hand over, by recipient. A recipient has become responsible for the claims, or has restarted.
+    ///
+    /// `before` and `after` are the neighbours before and after a membership change. Both lists include this member.
     #[must_use]
     pub fn handovers(
         &self,
@@ -337,6 +362,7 @@ impl<K: Ord + Clone> Directory<K> {
     }
 }
 
+/// The first 64 bits of a node id.
 fn prefix(node: &NodeId) -> u64 {
     node.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

@@ -1,7 +1,8 @@
 //! Leases on hot tags, which many members read.
 //!
-//! A member that many others ask about a tag holds a lease on it, and answers them in place of the replica holders for
-//! the time that is left. A push of a hot repository returns only when earlier leases have ended.
+//! A repository's *replica holders* normally answer the reads of its tags. A member that gets many questions about a
+//! tag obtains a *lease* on the tag. Until the lease ends, that member answers in place of the replica holders. A push
+//! to a hot repository returns only when earlier leases have ended, so that no member serves the old tag afterwards.
 
 use std::time::Duration;
 
@@ -26,8 +27,10 @@ pub enum Leasing {
     Never,
     /// The read accepts leases of any remaining length in place of the replica holders' answers.
     Takes,
-    /// The read gets a lease for other members: from the replica holders, or from members that have a long lease and
-    /// are closer to the repository than this distance.
+    /// The read renews the lease that this node holds for other members. The value is this node's distance from the
+    /// repository.
+    ///
+    /// The lease comes from the replica holders, or from closer members whose own leases have much time left.
     Renews(u64),
 }
 
@@ -38,14 +41,17 @@ impl Lease {
         self.until.checked_sub(now).filter(|left| !left.is_zero())
     }
 
-    /// Whether a member with many readers, at `distance` from the repository, should renew the lease now for this
-    /// `reader`. If so, the caller must do that and call [`Lease::end_renewal`].
+    /// Whether this member, which has many readers, should renew its lease now. If so, the caller must renew the lease
+    /// and then call [`Lease::end_renewal`].
+    ///
+    /// `reader` describes the read that has just arrived, and `distance` is this member's distance from the repository.
     pub fn begin_renewal(&mut self, reader: Leasing, distance: u64, now: Duration) -> bool {
+        // The lease is renewed when less than `needed` is left of it.
         let needed = match reader {
             Leasing::Takes => LEASE / 4,
             Leasing::Renews(of_reader) if distance < of_reader => LEASE * 3 / 4,
-            // Do not renew for a renewing reader that is at least as close: it accepts leases only from closer members,
-            // and renewals would trigger each other.
+            // Do not renew for a renewing reader that is at least as close to the repository as this member. Such a
+            // reader accepts leases only from closer members, and renewals would trigger each other.
             Leasing::Renews(_) | Leasing::Never => return false,
         };
         let is_due = self.until < now + needed && self.next_renewal <= now;
@@ -61,7 +67,8 @@ impl Lease {
         self.next_renewal = now + if self.left(now).is_some() { RENEWED_AFTER } else { LEASE };
     }
 
-    /// Extends the lease by the time that a lookup was `granted`, counted from when the lookup had `begun`.
+    /// Extends the lease after a lookup. `begun` is when the lookup started, and `granted` is how long its result holds
+    /// from then; `None` if the lookup got no lease.
     pub fn extend(&mut self, begun: Duration, granted: Option<Duration>) {
         self.until = self.until.max(granted.map_or(Duration::ZERO, |left| begun + left.min(LEASE)));
     }

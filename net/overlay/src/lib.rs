@@ -1,9 +1,13 @@
-//! Decides which members of a swarm a node knows, asks and gives replicas to. No I/O and no clock.
+//! Decides which members of a swarm a node knows, asks and gives replicas to. This crate does no I/O and reads no
+//! clock.
 //!
-//! Members and repositories have a [`Position`]. The storage members closest to a repository keep its [`Directory`]
-//! entry, which a [`Lookup`] finds, and [`placement`] chooses its replica holders near them, among which [`spread`]
-//! divides a large repository. [`table`] bounds what a node remembers of other members, and [`absence`] decides when
-//! lost members may have had the only copies.
+//! Members and repositories have a [`Position`] in the key space of Kademlia. The storage members closest to a
+//! repository keep its [`Directory`] entry, which lists the members that have the repository. A [`Lookup`] finds that
+//! entry.
+//!
+//! The module [`placement`] chooses the members that hold a repository's replicas, and the module [`spread`] divides a
+//! large repository among more members. The module [`table`] bounds what a node remembers of other members. The module
+//! [`absence`] decides when lost members may have had the only copies.
 
 pub mod absence;
 mod directory;

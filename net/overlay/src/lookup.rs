@@ -1,10 +1,15 @@
 //! Chooses the members to ask about a repository.
 //!
-//! A lookup asks the closest storage members that the node knows. They name closer ones, as in Kademlia, until those
-//! with the directory entry have answered. The lookup also asks the replica holders and writers that the entry lists.
+//! A lookup asks the closest storage members that the node knows. Those members name closer ones, as in Kademlia, until
+//! the members closest to the repository's key have answered. The closest members keep the repository's *directory
+//! entry*, which lists the members that have or change the repository. The lookup also asks the replica holders and
+//! writers that the entry lists.
 //!
-//! Any of these members may lie. So a lookup asks more of them if their [`Spacing`] is implausible, takes a lease only
-//! from several [`Witnesses`], and asks the last writer of a tag if no answer has its change.
+//! Any of these members may lie. So a lookup asks more members if their [`Spacing`] is implausible, and accepts a lease
+//! only from several [`Witnesses`]. It also asks the last writer of a tag if no answer has that writer's change.
+//!
+//! A *name* is a tag or the digest of a manifest, and a *writer* is a member that changes names. A *hot* repository has
+//! very many readers. A *lease* lets a member answer for the replica holders of a hot repository for a short time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,26 +20,26 @@ use crate::spacing::Spacing;
 use crate::witnesses::{Verdict, Witnesses};
 use crate::{ASKED_MAX, Claim, DIRECTORY_MEMBERS, LEASE, Leasing, Listing, Position};
 
-/// The number of members that a lookup asks on its way: eight steps of three, and as many again for members that cannot
-/// answer.
+/// The maximum number of steps, which are requests on the way to the key. It allows eight rounds of three requests, and
+/// as many again for members that cannot answer.
 const STEPS_MAX: usize = 48;
 
 /// In a large swarm, a lookup asks all members within a radius of the key. This many members are expected within that
 /// radius.
 const REGION: usize = 2;
 
-/// The closest members are implausibly far if their radius should contain this many times as many members. About one
-/// lookup in ten finds that by chance.
+/// The closest members are implausibly far from the key if their radius would normally contain this many times more
+/// members. About one lookup in ten sees that by chance.
 const SPARSE_FACTOR: usize = 2;
 
 /// The number of closest members that a writer tells in a large swarm. If liars mislead the writer, all readers miss
 /// its change, so a writer asks more members than a reader does.
 const TOLD_OF_CHANGE: usize = 2 * DIRECTORY_MEMBERS;
 
-/// The number of members in each answer that such a writer follows.
+/// A writer in a large swarm follows each answer: it asks this many of the members that the answer names.
 const FOLLOWED: usize = 2;
 
-/// The number of answers at which a lookup ends although their spacing is implausible.
+/// After this many answers, a lookup ends even if their spacing is implausible.
 const WIDENED_MAX: usize = 16;
 
 /// The number of members that are asked only to confirm a lease. They do not count as steps.
@@ -43,13 +48,15 @@ const WITNESSES_MAX: usize = 16;
 /// The number of members that are asked only to follow an answer. They do not count as steps either.
 const FOLLOWED_MAX: usize = 24;
 
-/// How far the clock of a writer may be behind that of a directory, before each read of its tag costs another request.
+/// How far a writer's clock may be behind the clock of a directory member. With a greater skew, each read of the
+/// writer's tag costs another request.
 const SKEW_MS: u64 = 5_000;
 
 /// The number of members with pulled copies that are asked for names when no replica holder answers.
 const COPIES_ASKED: usize = 8;
 
-/// The number of late members that are replaced. If more are late, this node is probably slow itself.
+/// The maximum number of late members in whose place another member is asked. If more are late, this node is probably
+/// slow itself.
 const HEDGES_MAX: usize = 6;
 
 /// Why members are asked.
@@ -57,7 +64,7 @@ const HEDGES_MAX: usize = 6;
 pub enum Purpose {
     /// To read what names point to.
     Read,
-    /// To change names: members that reuse answers will then ask again.
+    /// To announce a change of names, so that members that reuse earlier answers ask again.
     Change,
     /// To learn who has content.
     Locate,
@@ -80,9 +87,9 @@ pub struct Reply {
     pub closer: Vec<(NodeId, Position)>,
     /// The time that is left of its lease on the tag.
     pub lease: Option<Duration>,
-    /// The newest change of the tag that it has. The caller has verified the signature.
+    /// The time and writer of the newest change of the tag that the member has. The caller has verified the signature.
     pub change: Option<Stamp>,
-    /// The member that last announced a change of the tag to it, and when.
+    /// The writer that last announced a change of the tag to the member, and the time of that announcement.
     pub announcement: Option<Stamp>,
 }
 
@@ -109,7 +116,7 @@ pub struct Findings {
     pub is_hot: bool,
     /// How long the result holds from the start of the lookup.
     pub lease: Option<Duration>,
-    /// Whether other members passed on that lease, so that the directory may not have been asked.
+    /// Whether other members passed on that lease. If so, the directory may not have been asked.
     pub is_passed_on: bool,
     /// Whether the steps ran out before the closest members were asked. Finding nothing then proves nothing.
     pub is_exhausted: bool,
@@ -128,35 +135,43 @@ enum State {
     Avoided,
 }
 
-/// A lookup in progress. The caller asks the members of [`Lookup::due`] and reports what became of each request.
+/// A lookup in progress. The caller asks the members of [`Lookup::due`] and reports the result of each request.
 #[derive(Debug)]
 pub struct Lookup {
     own: NodeId,
     key: Position,
     purpose: Purpose,
+    /// The known storage members with their distances from the key, the closest first.
     ranked: BTreeSet<(u64, NodeId)>,
     states: BTreeMap<NodeId, State>,
     /// Members to ask whatever their position.
     extra: Vec<NodeId>,
+    /// The mean distance between members; `None` in a small swarm.
     spacing: Option<Spacing>,
-    /// The number of answers that must count.
+    /// The number of answers that the lookup needs from members with a trustworthy directory (`Reply::counts`).
     wanted: usize,
     steps: usize,
     /// `None` unless a lease may still end the lookup.
     witnesses: Option<Witnesses>,
     witnesses_asked: usize,
     followed: usize,
+    /// The changes of the tag that the answers have reported.
     changes: BTreeSet<Stamp>,
     /// The announced changes of the tag; `None` once they have been compared with `changes`.
     announcements: Option<Vec<Stamp>>,
     away: BTreeSet<NodeId>,
+    /// Whether a replica holder has answered.
     has_replica_holder: bool,
+    /// Whether every answer so far said that the repository is hot.
     is_all_hot: bool,
     found: Findings,
 }
 
 impl Lookup {
-    /// Begins with the storage members that the node knows, including itself if it is one, and its own `reply`.
+    /// Begins a lookup of `key` by the node `own`, which is at `position`.
+    ///
+    /// `known` has the storage members that the node knows, including the node itself if it is one. `reply` is the
+    /// node's own answer.
     pub fn new(
         own: NodeId,
         position: Position,
@@ -200,7 +215,7 @@ impl Lookup {
         lookup
     }
 
-    /// Also asks members that may have names of which the directory does not know.
+    /// Also asks members that the directory may not list, although they may have names of the repository.
     pub fn include(&mut self, nodes: impl Iterator<Item = NodeId>) {
         self.extra.extend(nodes.take(ASKED_MAX));
     }
@@ -217,7 +232,7 @@ impl Lookup {
         self.spacing.is_some()
     }
 
-    /// Passes over a member that is silent or lost.
+    /// Skips a member that is silent or lost.
     pub fn avoid(&mut self, node: NodeId) {
         self.states.entry(node).or_insert(State::Avoided);
     }
@@ -249,7 +264,8 @@ impl Lookup {
             Verdict::Awaits(nodes) if self.witnesses_asked < WITNESSES_MAX => {
                 let due = self.ask_once(nodes);
                 self.witnesses_asked += due.len();
-                // A member that answered before it was named has no known distance, and confirms nothing.
+                // Go on to the directory if no request is open. An awaited member may have answered before another
+                // member named it. Its distance was then unknown, so its answer confirms nothing.
                 self.has(State::Asked).then_some(due)
             }
             Verdict::Awaits(_) | Verdict::Refused => {
@@ -259,7 +275,7 @@ impl Lookup {
         }
     }
 
-    /// Marks those of `nodes` as asked that are neither asked nor avoided yet, and returns them.
+    /// Returns the `nodes` that are neither asked nor avoided yet, and marks them as asked.
     fn ask_once(&mut self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
         nodes.retain(|node| {
             let is_new = !self.states.contains_key(node);
@@ -298,7 +314,7 @@ impl Lookup {
         due
     }
 
-    /// When all answers are there, the members that may know what liars have left out.
+    /// Returns further members to ask once all answers have arrived. These members may know what liars have left out.
     fn cross_check(&mut self) -> Vec<NodeId> {
         if self.wanted < WIDENED_MAX && self.is_sparse() {
             self.wanted += DIRECTORY_MEMBERS;
@@ -330,8 +346,10 @@ impl Lookup {
         *distance > spacing.of(SPARSE_FACTOR * self.wanted)
     }
 
-    /// The closest members that must still be asked so that enough answers count. In a large swarm, these include all
-    /// within a distance of the key and one beyond it, so that members which gather there do not displace the others.
+    /// The closest members that must still be asked so that enough answers count.
+    ///
+    /// In a large swarm, the lookup asks all members within a radius of the key, and one member beyond it. Otherwise,
+    /// liars that gather at the key could displace the honest members.
     fn next_steps(&mut self) -> Vec<NodeId> {
         let mut due = Vec::new();
         let mut counted = 0;
@@ -350,6 +368,8 @@ impl Lookup {
                 break;
             }
             let counted_before = counted;
+            // Count the members that have given a usable answer, or may still give one. A late member does not count,
+            // so that the next member is asked in its place, up to `HEDGES_MAX` times.
             match self.states.get(node) {
                 None if self.steps == STEPS_MAX => break,
                 None => {
@@ -457,7 +477,7 @@ impl Lookup {
     }
 
     /// Whether to wait for another answer. Late members are waited for only if they are writers, if no replica holder
-    /// has answered, or if the caller `has_nothing` so far.
+    /// has answered, or if the caller has found nothing so far (`has_nothing`).
     #[must_use]
     pub fn waits(&self, has_nothing: bool) -> bool {
         if self.found.is_passed_on {

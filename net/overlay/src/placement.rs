@@ -1,14 +1,17 @@
 //! Chooses the replica holders of a repository: the members that must keep a copy of it.
 //!
-//! Nodes may know different members and so choose different replica holders. That costs surplus copies and loses none,
-//! because a node gives up a copy only after all replica holders have confirmed theirs anew.
+//! Nodes may know different members and so choose different replica holders. Such a disagreement creates surplus
+//! copies, but never loses a copy, because a node gives up a copy only after all replica holders have confirmed their
+//! copies again.
 
 use dockless_meta::NodeId;
 
 use crate::Position;
 
-/// The number of closest members among which replica holders in different zones are chosen. With three zones of equal
-/// size, one repository in 14 million finds no second zone.
+/// The size of the window, which is the set of closest members from which replica holders in different zones are
+/// chosen.
+///
+/// With three zones of equal size, one repository in 14 million finds no second zone.
 pub const WINDOW: usize = 16;
 
 /// A storage member that may keep a repository.
@@ -16,7 +19,7 @@ pub const WINDOW: usize = 16;
 pub struct Candidate<'a> {
     pub node: NodeId,
     pub position: Position,
-    /// Its zone; empty without one.
+    /// The member's zone; empty if it has no zone.
     pub zone: &'a str,
     /// Whether it is short of space and has no copy of the repository yet.
     pub is_crowded: bool,
@@ -25,14 +28,17 @@ pub struct Candidate<'a> {
 /// The order in which members become replica holders.
 #[derive(Debug)]
 pub struct Ranking {
-    /// The members, the first replica holder first.
+    /// The members, from the most preferred to the least preferred.
     pub nodes: Vec<NodeId>,
-    /// The distance from the repository beyond which members come and go without changing the window.
+    /// The distance from the repository to the farthest member of the window; `u64::MAX` if the window is not full.
+    /// More distant members can join and leave without changing the window.
     pub horizon: u64,
 }
 
-/// Ranks the `writer` first, then the closest members, those of zones with the fewest copies before others. Crowded
-/// members come last.
+/// Ranks the candidates for the repository at `key`.
+///
+/// The `writer`, the member on which the repository was changed, comes first. The closest members follow, and among
+/// them, a member is preferred if its zone has the fewest copies so far. Crowded members come last.
 #[must_use]
 pub fn rank(key: Position, writer: Option<NodeId>, mut candidates: Vec<Candidate<'_>>) -> Ranking {
     candidates.sort_unstable_by_key(|member| (member.is_crowded, key.distance(member.position), member.node));
@@ -65,9 +71,9 @@ pub fn rank(key: Position, writer: Option<NodeId>, mut candidates: Vec<Candidate
 pub enum CopyState {
     /// The member is this node.
     Own,
-    /// The member has confirmed everything.
+    /// The member has confirmed that its copy is complete.
     Proven,
-    /// The member has not confirmed everything, but is reachable and has not failed repeatedly.
+    /// The member has not confirmed a complete copy, but is reachable and has not failed repeatedly.
     Awaited,
     /// The member is away, has a full disk, or refuses.
     Unavailable,
@@ -76,7 +82,8 @@ pub enum CopyState {
 /// The members that should have a copy.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// The other members that get offers: the replica holders, and unavailable members that rank before one.
+    /// The other members to which this node offers a copy. They are the replica holders, and the unavailable members
+    /// that rank before a replica holder.
     pub chosen: Vec<NodeId>,
     /// Whether this node is a replica holder.
     pub is_replica_holder: bool,

@@ -11,7 +11,8 @@ impl Position {
         self.0 ^ other.0
     }
 
-    /// The number of leading bits that two positions share, which is the bucket of one in the table of the other.
+    /// The number of leading bits that two positions share. In the Kademlia routing table of either position, this is
+    /// the index of the bucket for the other position.
     #[must_use]
     pub fn bucket(self, other: Self) -> usize {
         self.distance(other).leading_zeros() as usize

@@ -1,7 +1,8 @@
-//! Spreads the blobs of a large repository by digest over the members that are closest to it.
+//! Spreads the blobs of a large repository over the members that are closest to the repository's key. A blob's digest
+//! decides which members store it.
 //!
-//! The digests form 64 parts, and each part ranks these members by rendezvous hashing. A member that joins or leaves
-//! then moves only its share.
+//! The digests are divided into 64 parts. For each part, the members are ranked by rendezvous hashing. When a member
+//! joins or leaves, only that member's share of the blobs moves.
 
 use std::ops::{BitAnd, BitOrAssign, Not};
 
@@ -11,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use crate::Position;
 use crate::placement::{Candidate, WINDOW, rank};
 
-/// A set of parts of a repository's blobs.
+/// A set of parts of a repository's blobs, with one bit for each part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Parts(u64);
 
 impl Parts {
-    /// No blobs, only names and manifests.
+    /// No blobs. A member without parts stores only tags and manifests.
     pub const NONE: Self = Self(0);
     /// All blobs.
     pub const ALL: Self = Self(u64::MAX);
@@ -30,7 +31,7 @@ impl Parts {
         Self(1 << (first_byte >> 2))
     }
 
-    /// Each single part.
+    /// Iterates over the 64 sets that each contain one part.
     pub fn each() -> impl Iterator<Item = Self> {
         (0..u64::BITS).map(|number| Self(1 << number))
     }
@@ -74,6 +75,7 @@ pub fn rank_parts(key: Position, mut candidates: Vec<Candidate<'_>>) -> Vec<(Par
         let hashed_position =
             |member: &Candidate<'_>| Position(mix(mix(key.distance(member.position)) ^ part.0));
         let window = window.iter().map(|member| Candidate { position: hashed_position(member), ..*member });
+        // Each position is now a hash, and its distance from position 0 is the hash itself. So `rank` orders by hash.
         let mut nodes = rank(Position(0), None, window.collect()).nodes;
         nodes.extend(rest.iter().take(WINDOW).map(|member| member.node));
         (part, nodes)

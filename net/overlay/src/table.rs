@@ -1,4 +1,4 @@
-//! Bounds the members that a node remembers and its connections to them.
+//! Limits how many members a node remembers in its Kademlia routing table, and how many connections it keeps to them.
 
 use std::time::Duration;
 
@@ -6,15 +6,16 @@ use dockless_meta::NodeId;
 
 use crate::Position;
 
-/// The number of members that a node remembers, besides those in use: 30 in each of the 17 buckets of 100,000 members.
+/// The number of members that a node remembers, besides those in use. A swarm of 100,000 members fills 17 buckets, and
+/// this limit allows 30 members in each.
 pub const MEMBERS_MAX: usize = 512;
 
-/// The number of libp2p connections above which unused ones are closed. It leaves room for 16 idle HTTP connections
-/// within 64.
+/// The number of libp2p connections above which unused ones are closed. With 16 idle HTTP connections, the total is
+/// then 64.
 pub const LINKS_MAX: usize = 48;
 
-/// The number of closest storage members to which a storage member stays connected. It shares most of its
-/// repositories with them, so it must notice when they fail.
+/// A storage member stays connected to this many of its closest storage members. It shares most of its repositories
+/// with them, so it must notice when they fail.
 pub const NEIGHBOURS: usize = 20;
 
 /// How long a connection stays after its last use, so that a request and its follow-ups share one handshake.
@@ -33,8 +34,10 @@ pub struct Known {
     pub seen_ms: u64,
 }
 
-/// The member to forget when the table is full: a cache, else the least recently seen of the fullest bucket. So a node
-/// knows all members near itself, lost ones included, and some in every other part of the key space.
+/// The member to forget when the table is full. Members in use are never forgotten.
+///
+/// Caches are forgotten first, and then the least recently seen member of the fullest bucket. So a node knows all
+/// members near itself, including lost ones, and some members in every other part of the key space.
 #[must_use]
 pub fn evictee(own: Position, members: &[Known]) -> Option<NodeId> {
     let mut sizes = [0_usize; 65];
@@ -64,7 +67,8 @@ pub fn closest(
     members.into_iter().map(|(_, node)| node).collect()
 }
 
-/// The connections to close, of `count` in all. `closable` has those that may be closed, with their last use.
+/// Chooses the connections to close. `count` is the number of open connections. `closable` lists the connections that
+/// may be closed, each with the time of its last use.
 #[must_use]
 pub fn surplus_links(count: usize, mut closable: Vec<(Duration, NodeId)>, now: Duration) -> Vec<NodeId> {
     closable.retain(|(used, _)| *used + LINGER <= now);

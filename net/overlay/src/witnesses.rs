@@ -1,4 +1,8 @@
-//! Decides whether a read may end with the leases of other members, instead of asking the replica holders.
+//! Decides whether the read of a tag may rely on the leases of other members, instead of asking the replica holders.
+//!
+//! A *lease* lets a member answer for the replica holders for a short time. Leases exist only for *hot* tags, which
+//! many members read. A read without leases goes on to the *directory*: the members closest to the repository, which
+//! know its replica holders.
 //!
 //! A liar can claim a lease on an outdated tag, and name accomplices that do the same. So a lease must be found on each
 //! of several disjoint paths, as in S/Kademlia. Each path begins at a member that this node knew before. If one path
@@ -12,15 +16,18 @@ use dockless_meta::NodeId;
 use crate::spacing::Spacing;
 use crate::{DIRECTORY_MEMBERS, LEASE, Leasing};
 
-/// The number of paths in a large swarm. Liars name each other, and so take more than their share of a table: four paths
-/// too often begin at liars only. In a small swarm, the paths are the directory members themselves.
+/// The number of paths in a large swarm. In a small swarm, the paths are the directory members themselves.
+///
+/// Four paths would too often all begin at liars, because liars name each other, and so take more than their share of a
+/// node's routing table.
 const PATHS: usize = 6;
 
-/// About this many members closest to a hot repository have so many readers that each holds a lease.
+/// The members closest to a hot repository have so many readers that each holds a lease. This is their approximate
+/// number.
 const NEAR: usize = 8;
 
-/// About this many closest members renew their leases at the replica holders. All other members renew at these closest
-/// ones.
+/// The approximate number of *inner* members, which are the closest to a repository. They renew their leases at the
+/// replica holders. All other members renew their leases at inner members.
 const INNER: usize = 32;
 
 /// What a read does next.
@@ -51,12 +58,16 @@ pub(crate) struct Witnesses {
     /// The members at which paths may begin, in the order of preference.
     starts: Vec<NodeId>,
     answers: BTreeMap<NodeId, Answer>,
+    /// Whether the read follows the paths, because a member has offered a lease or because this node renews at inner
+    /// members.
     expects_leases: bool,
+    /// Whether an answer has shown that the tag is not hot.
     is_refused: bool,
 }
 
 impl Witnesses {
-    /// `known` has other members with their distances, the closest first. `None` if the read takes no lease.
+    /// Returns `None` if the read accepts no leases from other members. `known` has the other members with their
+    /// distances from the repository, the closest first. `spacing` is `None` in a small swarm.
     pub(crate) fn new(
         leasing: Leasing,
         spacing: Option<Spacing>,
@@ -70,7 +81,8 @@ impl Witnesses {
                 if own_distance <= inner {
                     return None;
                 }
-                // Each member prefers different inner members, which spares the closest ones.
+                // Sort the inner members by their distance from this node. Each node thus prefers different inner
+                // members, which reduces the load on the closest ones.
                 known.sort_by_key(
                     |(distance, _)| if *distance <= inner { distance ^ own_distance } else { u64::MAX },
                 );
@@ -100,14 +112,16 @@ impl Witnesses {
             self.answers.insert(node, Answer::Lease(left));
             return;
         }
-        // If the tag were hot, a member so close would have a lease.
+        // Give up on leases if this member is near the repository, or if the swarm is small. If the tag were hot, such
+        // a member would have a lease.
         self.is_refused |= self.spacing.is_none_or(|spacing| distance <= spacing.of(NEAR));
-        // The farthest that make progress come first, which spares the closest.
+        // Keep the named members that at least halve the distance. Prefer the farthest of them, to reduce the load on
+        // the closest members.
         let hints = closer.iter().rev().filter(|(hint_distance, _)| *hint_distance <= distance / 2);
         self.answers.insert(node, Answer::Hints(hints.map(|(_, hint)| *hint).collect()));
     }
 
-    /// Follows the paths, past the members for which `may_answer` is false.
+    /// Follows the paths, and skips the members for which `may_answer` is false.
     pub(crate) fn verdict(&self, may_answer: impl Fn(&NodeId) -> bool) -> Verdict {
         if self.is_refused {
             return Verdict::Refused;

@@ -1,4 +1,7 @@
 //! HTTP requests to other members, with reused connections.
+//!
+//! A *guest* is a node that pulls from the swarm without being a member. It may send only a few kinds of requests to
+//! other guests.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,18 +22,18 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-/// The path of the request with a permit, below `/peer/v1/`.
+/// The path, below `/peer/v1/`, of the request in which a guest shows its permit to read a blob.
 pub const PERMIT_PATH: &str = "permit";
 
 /// The maximum number of idle connections to a member: as many as a pull uses at the same time.
 const IDLE_MAX: usize = 8;
 
-/// Only the `KEPT_MAX` most recently used idle connections, over all members, stay open for longer than
-/// `SHORT_IDLE_TIMEOUT`.
+/// This many of the most recently used idle connections, over all members, get the long idle timeout.
 const KEPT_MAX: usize = 8;
+/// The idle timeout of all other connections.
 const SHORT_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The idle timeout of those most recently used connections.
+/// The idle timeout of the `KEPT_MAX` most recently used connections.
 const LONG_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of an answer that is read at once: a page of changes, or the largest manifest.
@@ -72,7 +75,7 @@ pub enum PeerError {
 /// Connections without a request, by member, each with the time of its last use.
 type Idle = HashMap<NodeId, Vec<(Duration, SendRequest<Full<Bytes>>)>>;
 
-/// The requests that were sent, by the first word of their path.
+/// Counters of the requests that were sent, by the first word of their path.
 pub type Sent = Family<[(&'static str, String); 1], Counter>;
 
 /// Sends requests to members.
@@ -87,7 +90,7 @@ pub struct MemberClient {
 }
 
 impl MemberClient {
-    /// Creates a client. Its requests wait until this node's swarm secret is confirmed.
+    /// Creates a client. Its requests wait until this node's swarm secret is confirmed to be current.
     pub fn new(
         runtime: Runtime,
         discovery: Discovery,
@@ -98,15 +101,15 @@ impl MemberClient {
         Self { runtime, discovery, idle: Arc::default(), sent, is_guest, is_confirmed }
     }
 
-    /// Waits until this node, while starting, has asked the other members who is excluded. False if the node has
-    /// switched to a new secret instead.
+    /// Waits until this node's swarm secret is confirmed: a starting node first asks the other members who is excluded.
+    /// Returns `false` if the node has switched to a new secret instead.
     pub fn confirmed(&self) -> impl Future<Output = bool> + Send + use<> {
         let mut is_confirmed = self.is_confirmed.clone();
         async move { is_confirmed.wait_for(|is_confirmed| *is_confirmed).await.is_ok() }
     }
 
-    /// Prepares a request for sending. Every request passes here, so that a guest neither reveals repository names or
-    /// tags to other guests, nor takes any from them.
+    /// Prepares a request for sending. Every request passes here, so that a guest never sends repository names or tags
+    /// to other guests, and never asks them for any.
     async fn outgoing(&self, mut request: Request<Full<Bytes>>) -> Result<Outgoing, PeerError> {
         if !self.confirmed().await {
             return Err(PeerError::NotConnected);
@@ -138,7 +141,7 @@ impl MemberClient {
     async fn send_on_any(&self, node: &NodeId, request: Outgoing) -> Result<Response<Incoming>, PeerError> {
         let request = self.outgoing(request).await?;
         self.discovery.touch(node);
-        // The member may have closed an idle connection: then a new one is used.
+        // Try the idle connections first. If the member has closed all of them, open a new connection.
         while let Some(mut sender) = self.take_idle(node) {
             if sender.is_closed() || sender.ready().await.is_err() {
                 continue;
@@ -194,7 +197,7 @@ impl MemberClient {
         });
     }
 
-    /// Closes the idle connections to a member that is silent. A new one may work where they do not.
+    /// Closes the idle connections to a member that is silent. They may be broken even if a new connection works.
     pub fn close_idle(&self, node: &NodeId) {
         self.idle.lock().remove(node);
     }
@@ -203,7 +206,7 @@ impl MemberClient {
         self.idle.lock().get_mut(node)?.pop().map(|(_, sender)| sender)
     }
 
-    /// Keeps a connection after its answer was read completely.
+    /// Adds a connection to the idle ones as soon as its response has been read completely.
     fn keep(&self, node: NodeId, mut sender: SendRequest<Full<Bytes>>) {
         let idle = self.idle.clone();
         let clock = self.runtime.clock.clone();

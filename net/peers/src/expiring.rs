@@ -1,4 +1,5 @@
-//! Ends a member's connection when the swarm or its secret changes. The HTTP server alone would keep it open.
+//! Ends the connection from another member when this node changes its swarm or the swarm's secret. The HTTP server
+//! alone would keep the connection open.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,7 @@
 //! Decides which secret a swarm uses after rotations, and tracks the members that the rotations exclude. No I/O.
+//!
+//! The members of a swarm share a secret. To exclude a member, they rotate the secret and do not give that member the
+//! new one. Concurrent rotations produce competing secrets, and the members must then agree on one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,19 +29,20 @@ pub struct Generation {
 /// How the secret of another member is related to that of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
-    /// Both have the same secret.
+    /// Both nodes have the same secret.
     Same,
     /// The other member had this node's secret, and has replaced it.
     Successor,
-    /// Both have replaced the same secret. `is_greater` compares their bytes.
+    /// Both nodes have replaced the same secret, each with a different new one.
     Concurrent {
-        /// Whether the other member's secret is the greater one.
+        /// Whether the other member's secret is the greater one, compared byte by byte.
         is_greater: bool,
     },
 }
 
 impl Relation {
-    /// `is_about_own` says whether the other member had the secret `own`.
+    /// Relates another member's secret `other` to this node's secret `own`. `is_about_own` says whether the other
+    /// member had the secret `own` before.
     pub fn of(other: &Secret, own: &Secret, is_about_own: bool) -> Self {
         if other == own {
             Self::Same
@@ -63,12 +67,12 @@ pub enum Step {
 }
 
 impl Generation {
-    /// Whether a node is shut out.
+    /// Whether a node is excluded.
     pub fn excludes(&self, node: &NodeId) -> bool {
         !self.excluded.is_empty() && self.excluded.contains_key(&node.to_string())
     }
 
-    /// The exclusions that `other` lacks.
+    /// The exclusions that this generation has and `other` lacks.
     pub fn beyond<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a String, &'a u64)> {
         self.excluded.iter().filter(|(id, _)| !other.excluded.contains_key(*id))
     }
@@ -76,8 +80,9 @@ impl Generation {
     /// Returns the generation `received` without the exclusions that come from a machine that was itself excluded
     /// earlier.
     ///
-    /// Otherwise that machine could exclude others in turn, through a member that has reached nobody else. The machine
-    /// can lie about the time, so a node that witnessed its exclusion ignores the time.
+    /// Otherwise an excluded machine could exclude others in turn, through a member that has not heard of its exclusion
+    /// yet. The machine can lie about the time of such an exclusion. So a node that witnessed the machine's exclusion
+    /// ignores the time, and drops every exclusion from that machine.
     pub fn vetted(&self, mut received: Self, sender: &NodeId) -> Self {
         let new_exclusions = Vec::from_iter(received.beyond(self).map(|(id, at_ms)| (id.clone(), *at_ms)));
         for (id, at_ms) in new_exclusions {
@@ -96,6 +101,7 @@ impl Generation {
         received
     }
 
+    /// Combines two generations. The result has the exclusions of both, each with its earlier time.
     fn merge(&self, other: &Self) -> Self {
         let mut excluded = self.excluded.clone();
         let mut sources = self.sources.clone();
@@ -119,19 +125,20 @@ impl Generation {
         }
     }
 
-    /// The generation of the secret that replaces this one. `received` is what its sender has said about the new
+    /// The generation of the secret that replaces this one. `received` is the generation that was sent with the new
     /// secret.
     pub fn successor(&self, received: &Self) -> Self {
         let number = received.number.max(self.number.saturating_add(1));
         Self { number, issued_ms: received.issued_ms, ..self.merge(received) }
     }
 
-    /// Decides what to do about another member's secret; `None` if nothing, or if the other member must follow this
-    /// node.
+    /// Decides what to do about another member's secret; `None` if there is nothing to do, or if the other member must
+    /// adopt this node's secret.
     ///
     /// `was_replaced` says that this node had the other secret before. A replaced secret is never used again.
     pub fn step(&self, other: &Self, relation: Relation, was_replaced: bool) -> Option<Step> {
-        // The other secret is stricter if it excludes a member that this one does not, and laxer in the reverse case.
+        // The other secret is stricter if it excludes a member that this node's secret does not exclude, and laxer in
+        // the reverse case.
         let is_stricter = other.beyond(self).next().is_some();
         let is_laxer = self.beyond(other).next().is_some();
         let merged = self.merge(other);
@@ -142,6 +149,8 @@ impl Generation {
             Relation::Successor => Some(Step::Follow(self.successor(other))),
             Relation::Concurrent { .. } if is_stricter && (is_laxer || was_replaced) => Some(renew),
             Relation::Concurrent { is_greater } => {
+                // Adopt a stricter secret. If both secrets exclude the same members, the higher number wins, and then
+                // the greater bytes.
                 let wins_by_number =
                     other.number > self.number || (other.number == self.number && is_greater);
                 let is_later = !is_laxer && wins_by_number;

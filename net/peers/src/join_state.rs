@@ -1,4 +1,8 @@
 //! Stores the state of a node's last join of a swarm, until all work that follows from the join is done.
+//!
+//! A node may bring repositories of its own into the swarm. It compares them with the swarm's repositories of the same
+//! names, which may replace tags. The *ledger* is the node's metadata store. A *fingerprint* is a hash that identifies
+//! a secret without revealing it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,17 +23,19 @@ const REPLACED_MAX: usize = 1_000;
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JoinRecord {
-    /// The fingerprint of the secret of the swarm whose changes the ledger has; empty after an earlier release.
+    /// The fingerprint of the swarm's secret. It tells which swarm the changes in the ledger belong to. It is empty if
+    /// an earlier release wrote the record.
     pub secret: String,
     /// When the node joined.
     pub joined_ms: u64,
-    /// Whether the ledger had changes of the same swarm then.
+    /// Whether the node returned to a swarm whose changes were already in its ledger.
     pub is_return: bool,
-    /// When the node left its previous swarm, and the ids of the members that it knew.
+    /// When the node left its previous swarm.
     pub left_ms: u64,
-    /// See `left_ms`.
+    /// The ids of the members that the node knew in its previous swarm.
     pub former_members: BTreeSet<String>,
-    /// The fingerprint of the configured token, if the node has left that swarm.
+    /// The fingerprint of the join token in the configuration, if the node has left the token's swarm and so ignores
+    /// the token.
     pub ignored_token: Option<String>,
     /// Whether the node has yet to get its share of the replicas.
     pub is_filling: bool,
@@ -37,7 +43,7 @@ pub struct JoinRecord {
     pub uncompared: Uncompared,
     /// Some of the tags that the join has replaced.
     pub replaced: Vec<ReplacedTag>,
-    /// The number of all such tags.
+    /// The total number of tags that the join has replaced.
     pub replaced_count: usize,
 }
 
@@ -48,9 +54,9 @@ pub enum Uncompared {
     /// All repositories have been compared.
     #[default]
     Nothing,
-    /// All repositories that were pushed to this node.
+    /// None of the repositories that were pushed to this node has been compared.
     All,
-    /// Only these repositories, which the node does not share yet.
+    /// Only these repositories remain to be compared. The node does not share them yet.
     Only(Vec<RepositoryName>),
 }
 
@@ -60,11 +66,12 @@ pub struct JoinState {
     record: Mutex<JoinRecord>,
     /// The repositories of [`JoinRecord::uncompared`], each with whether a member has been asked about it.
     brought: Mutex<BTreeMap<RepositoryName, bool>>,
+    /// Held while the record is written, so that an older record cannot overwrite a newer one.
     saving: tokio::sync::Mutex<()>,
 }
 
 impl JoinState {
-    /// Empty until [`JoinState::load`].
+    /// Creates a state that is empty until [`JoinState::load`] is called.
     pub fn new(files: State) -> Self {
         Self {
             files,
@@ -85,7 +92,8 @@ impl JoinState {
         self.record.lock()
     }
 
-    /// Locks the brought repositories, each with whether a member was asked about it.
+    /// Locks the map of the repositories that are not compared yet. A value says whether a member was asked about that
+    /// repository.
     pub fn brought(&self) -> MutexGuard<'_, BTreeMap<RepositoryName, bool>> {
         self.brought.lock()
     }

@@ -9,14 +9,15 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
 use dockless_registry::{Error, Registry};
 
-/// If more names than this have changed since the ledger position in a request, the response lists all names.
+/// The maximum number of changed names that are read since a position in the ledger. If more names have changed,
+/// members exchange all names instead.
 pub const CHANGED_MAX: usize = 20_000;
 
-/// The maximum number of a pushed manifest's tags that count as pushed with it.
+/// The maximum number of tags that [`latest_changes`] adds for one manifest.
 const TAGS_MAX: usize = 100;
 
-/// Whether a tag points to a digest, or an image has it as a layer. An entry of an index does not count, because an
-/// index may lack platforms.
+/// Whether content must exist, because a tag points to it or an image has it as a layer. An entry of an index does not
+/// count, because an index may lack platforms.
 pub fn must_exist(registry: &Registry, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
     let view = registry.stored().view()?;
     if !view.tags_of(repository, digest, 1)?.is_empty() {
@@ -34,7 +35,7 @@ pub fn is_layer(view: &View, repository: &RepositoryName, digest: &Digest) -> Re
         .any(|part| part.digest == *digest && part.kind == ReferenceKind::Blob && !part.foreign))
 }
 
-/// A manifest that refers to a blob, and the size that it states.
+/// The digest of a manifest that refers to a blob, and the blob's size as that manifest states it.
 pub fn stated(registry: &Registry, repository: &RepositoryName, digest: &Digest) -> Option<(Digest, u64)> {
     let view = registry.stored().view().ok()?;
     let manifest = view.referenced_by(repository, digest).ok()??;
@@ -43,7 +44,8 @@ pub fn stated(registry: &Registry, repository: &RepositoryName, digest: &Digest)
     Some((manifest, size))
 }
 
-/// Whether this node has heard of one of the names, or of the repository.
+/// Whether the ledger has a change of one of the `names`. If `names` is `None`, returns whether the repository has a
+/// tag.
 pub fn knows(registry: &Registry, repository: &RepositoryName, names: Option<&[Reference]>) -> bool {
     let Ok(view) = registry.stored().view() else { return false };
     match names {
@@ -89,13 +91,15 @@ pub fn blobs_in(
     Ok(blobs)
 }
 
-/// The latest changes of names, as in [`View::changes`].
+/// The latest change of each of the `names`, as in [`View::changes`]. A manifest digest is reported only if the
+/// manifest was deleted.
 pub fn latest_changes(
     view: &View,
     repository: &RepositoryName,
     mut names: BTreeSet<Reference>,
 ) -> Result<Vec<NameChange>, Error> {
-    // Add the tags of each manifest: a tag that was pushed again has a new time, but no event of its own.
+    // Add the tags of each manifest. A tag that was pushed again with the same manifest has a new time, but the ledger
+    // emits no event for the tag, so `names` may lack it.
     for name in names.clone() {
         if let Reference::Digest(digest) = name {
             names.extend(view.tags_of(repository, &digest, TAGS_MAX)?.into_iter().map(Reference::Tag));

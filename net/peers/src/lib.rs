@@ -1,7 +1,7 @@
-//! A node among the members of its swarm.
+//! A node's view of the other members of its swarm (a peer-to-peer group of nodes), and its communication with them.
 //!
 //! [`Peers`] has the node's identity, its connections and what it knows of each member. The [`Locator`] finds the
-//! members that have a repository, or should have it. [`wire`] defines the messages between members.
+//! members that have a repository, or should have it. The module [`wire`] defines the messages between members.
 //!
 //! A *name* is a tag or the digest of a manifest. Members exchange signed *changes* of names, and the latest change
 //! wins. A *holder* is a member that has content of a repository, and a *writer* is one that changes its names.

@@ -1,9 +1,9 @@
 //! Finds the members that have a repository, and those that should hold its replicas.
 //!
-//! Each repository has a [`directory`], a list of the members that have it, kept by the members whose ids are closest
-//! to the hash of its name. This node registers its [`claims`] (what it has of the repository) there, and a [`lookup`]
-//! reads the directory. [`holders`] turns the result into members to ask for content, [`placement`] into the members
-//! that should keep replicas.
+//! Each repository has a [`directory`], a list of the members that have the repository. The members whose ids are
+//! closest to the hash of the repository's name keep that list. This node registers its [`claims`] (what it has of the
+//! repository) there, and a [`lookup`] reads the directory. From the result, the module [`holders`] chooses the members
+//! to ask for content, and the module [`placement`] chooses the members that should keep replicas.
 
 mod claims;
 mod directory;
@@ -35,8 +35,10 @@ pub trait LocalReplicas: Send + Sync {
     /// The other members that have confirmed a replica of a repository.
     fn confirmed_holders(&self, repository: &RepositoryName) -> BTreeSet<NodeId>;
 
-    /// The members to which this node offers replicas, each with whether this node must notice its loss. Replica
-    /// holders watch each other, so a node that has handed its replicas over need not watch them.
+    /// The members to which this node offers replicas, each with a flag that says whether this node must notice that
+    /// member's loss.
+    ///
+    /// Replica holders watch each other, so a node that has handed its replicas over need not watch them.
     fn partners(&self) -> BTreeMap<NodeId, bool>;
 
     /// The members from which this node is receiving a replica of a repository.
@@ -57,9 +59,9 @@ pub trait LocalReplicas: Send + Sync {
 pub struct ReplicaRole {
     /// Whether this node keeps a replica.
     pub is_holder: bool,
-    /// Whether the replica holders have everything without this node.
+    /// Whether the replica holders have the whole repository, so that they no longer need this node's copy.
     pub is_handed_over: bool,
-    /// Whether this node holds blobs of a spread repository.
+    /// Whether this node holds blobs of a repository whose blobs are spread over many members.
     pub has_parts: bool,
 }
 
@@ -69,13 +71,14 @@ pub struct Locator {
     replicas: Arc<dyn LocalReplicas>,
     directory: Mutex<Directory<RepositoryName>>,
     claims: Claims,
+    /// The results of recent lookups.
     located: Located,
     /// For each repository, the member that was last seen with its content.
     likeliest: Lru<RepositoryName, NodeId>,
 }
 
 impl Locator {
-    /// Begins with an empty directory.
+    /// Creates a locator with an empty directory.
     pub fn new(peers: Arc<Peers>, replicas: Arc<dyn LocalReplicas>) -> Arc<Self> {
         let directory = Mutex::new(Directory::new(peers.position));
         let (claims, located, likeliest) = Default::default();

@@ -1,4 +1,8 @@
-//! The state machine of the raft of volumes: agreed commands go to the engine, whose state is in memory.
+//! The state machine of the raft group for volumes. It passes committed commands to the volume engine, whose state is
+//! in memory.
+//!
+//! A snapshot saves that state in one file, after the *progress*: the id of the last applied entry, and the group's
+//! members.
 //!
 //! ```text
 //! file "state": bytes of the progress u32 | progress, JSON | the state of the engine
@@ -25,7 +29,7 @@ use crate::machine::{State, Tickets};
 
 const FILE: &str = "state";
 
-/// The size limit of the file: far more than one message can carry to another member.
+/// The size limit of the file. It is far more than one message can carry to another member.
 const FILE_BYTES_MAX: usize = 256 << 20;
 
 type Meta = SnapshotMetaOf<Types>;
@@ -35,16 +39,17 @@ pub(crate) struct VolumeMachine {
     tickets: Arc<Tickets<Outcome>>,
     meta: Meta,
     applied: watch::Sender<u64>,
-    /// Set to the number of an entry before the engine gets it.
+    /// The number of the last entry that this state machine has begun to apply.
     pub(crate) begun: Arc<AtomicU64>,
 }
 
-/// The last state that is durable. The raft cuts its log up to there.
+/// The last state that is durable. The raft may purge the log entries that this state includes.
 struct Saved {
     runtime: Runtime,
     engine: Arc<Engine>,
     path: PathBuf,
     state: Mutex<Option<(Meta, Bytes)>>,
+    /// Held while the file is written.
     writing: Mutex<()>,
 }
 
@@ -62,7 +67,8 @@ impl Saved {
                 return Ok(());
             }
             this.engine.sync_files()?;
-            // Free the reserved disk space for this write: replaced chunks are deleted only after it.
+            // Release the reserved disk space (the ballast), so that this write succeeds on a full disk. Chunks of
+            // volume data that were replaced can be deleted only after this write.
             this.runtime.budget.release_ballast();
             let progress = to_json(&AppliedLog::new(meta.last_log_id, &meta.last_membership));
             let length = u32::try_from(progress.len()).map_err(io::Error::other)?.to_le_bytes();

@@ -1,8 +1,9 @@
-//! Founds the raft group of volumes, and keeps its members equal to the members of the ledger's group. The leader of
-//! the ledger does both while it holds the lock for membership changes.
+//! Founds the raft group of volumes, and keeps its members equal to the members of the ledger's group. The ledger is
+//! the cluster's metadata store, which has its own raft group. The ledger's leader does both tasks while it holds the
+//! lock for membership changes.
 //!
-//! The founders are stored in a row of the ledger, so that all nodes begin the group with the same members. A node
-//! leaves the group of volumes first, because it stops as soon as it leaves the ledger's group.
+//! The founders are stored in a row of the ledger, so that all nodes begin the group with the same members. A node that
+//! is removed leaves the group of volumes first, because the node stops as soon as it leaves the ledger's group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,13 +23,15 @@ use crate::proposer::Proposer;
 use crate::volume_group::Group;
 use crate::volumes::VolumeRaft;
 
-/// The key of the row with the founders. The record format is frozen, so the row is in the table of accounts.
+/// The key of the row with the founders. The row is in the table of accounts, because the format of the ledger's
+/// commands is frozen.
 const FOUNDERS: &str = dockless_meta::RowKind::VolumeFounders.prefix();
 
 /// How often the members of both groups are compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a new member may take to get the state, and a change to be committed. It is tried again afterwards.
+/// The time limit for a new member to get the state, and also for a membership change to be committed. After a timeout,
+/// the change is retried.
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a removal waits for a leader of the group.
@@ -45,6 +48,7 @@ fn founders_row(view: &View) -> Result<Option<String>, LedgerError> {
     view.row(FOUNDERS)
 }
 
+/// The command that changes the founders' row from `before` to `after`. `None` stands for a missing row.
 fn change_row(before: Option<String>, after: Option<String>) -> Command {
     Command::ChangeAccounts { changes: vec![AccountChange { key: FOUNDERS.to_owned(), before, after }] }
 }
@@ -57,6 +61,7 @@ pub(crate) async fn forget_group(ledger: &dyn Ledger) -> Result<(), LedgerError>
     Ok(())
 }
 
+/// The voters by id. During a membership change, raft has two sets of voters, and the newer set counts.
 fn voters_of(members: Members) -> BTreeMap<u64, Node> {
     let Members { voters, mut nodes } = members;
     nodes.retain(|id, _| voters.last().is_some_and(|voters| voters.contains(id)));
@@ -64,13 +69,13 @@ fn voters_of(members: Members) -> BTreeMap<u64, Node> {
 }
 
 impl VolumeRaft {
-    /// Whether the cluster has a group of volumes. That is assumed if the ledger cannot be read.
+    /// Whether the cluster has a group of volumes. Returns `true` if the ledger cannot be read.
     pub(crate) fn has_volume_group(&self) -> bool {
         self.member.volumes.group.initialized()
             || !matches!(founders_row(&self.member.replica.view()), Ok(None))
     }
 
-    /// Refuses while a member may know nothing of volumes.
+    /// Fails unless all members are known to run a release that supports volumes.
     pub(super) fn check_volume_releases(&self) -> Result<(), MemberError> {
         let request = Request::Volumes(VolumeRequest::Found);
         match self.member.members().nodes.iter().find(|(id, _)| !self.member.understands(**id, &request)) {
@@ -79,7 +84,7 @@ impl VolumeRaft {
         }
     }
 
-    /// Makes the voters the first members of the group, unless it exists.
+    /// Founds the group with the ledger's voters as its members, unless the group exists already.
     pub(super) async fn found_volume_group(&self) -> Result<(), MemberError> {
         if !self.member.leads() {
             return self.member.ask_leader(&Request::Volumes(VolumeRequest::Found)).await;
@@ -106,7 +111,8 @@ impl VolumeRaft {
         Ok(true)
     }
 
-    /// Waits until the group is founded and starts it. Then keeps its members equal to the ledger's, until the stop.
+    /// Waits until the group is founded and starts it. Then keeps its members equal to the ledger's, until the node
+    /// stops.
     pub(super) async fn keep_volume_group(self: Arc<Self>) {
         let mut applied = self.member.replica.applied();
         let reporter = self.member.runtime.reporter();
@@ -137,7 +143,8 @@ impl VolumeRaft {
         self.member.volumes.group.get().is_none_or(|group| group.members() == wanted)
     }
 
-    /// Asks the leader of the group to take the voters of the ledger. The caller holds the lock for changes of members.
+    /// Asks the leader of the group to make the ledger's voters the voters of the group. The caller holds the lock for
+    /// changes of members.
     pub(crate) async fn align_volume_members(&self) {
         if self.volume_members_match() {
             return;
@@ -148,8 +155,8 @@ impl VolumeRaft {
         }
     }
 
-    /// Takes a node out of the group. Unless `force` is set, it must not hold a lease. The caller holds the lock for
-    /// changes of members.
+    /// Takes a node out of the group. Unless `force` is set, the node must not hold the lease (the exclusive right to
+    /// write) of a volume. The caller holds the lock for changes of members.
     pub(crate) async fn remove_volume_member(&self, id: u64, force: bool) -> Result<(), MemberError> {
         let Some(engine) = self.member.volumes.engine() else {
             return Ok(());
@@ -174,7 +181,8 @@ impl VolumeRaft {
         }
     }
 
-    /// Sends a request to all members, because this node may not be in the group yet. Only its leader takes it.
+    /// Sends a request to all members, because this node may not be in the group yet. Only the group's leader accepts
+    /// the request.
     async fn ask_volume_leader(&self, request: VolumeRequest) -> Result<(), MemberError> {
         let others = self.member.others();
         let sent = Request::Volumes(request.clone());
@@ -233,6 +241,7 @@ impl VolumeRaft {
         self.change_volume_members(group, change).await.map(drop)
     }
 
+    /// Commits a membership change, and returns the number of its log entry.
     async fn change_volume_members(
         &self,
         group: &Group,
@@ -246,7 +255,8 @@ impl VolumeRaft {
         Ok(changed.map_err(MemberError::raft)?.log_id.index)
     }
 
-    /// Makes sure that the log has an entry, after which [`VolumeRaft::force_volume_members`] can append one.
+    /// Makes sure that the log has an entry, so that [`VolumeRaft::force_volume_members`] can append its own entry
+    /// after an existing one.
     pub(crate) async fn prepare_volume_recovery(&self) -> io::Result<()> {
         if self.member.volumes.engine().is_some()
             && self.enter_volume_group().await?

@@ -1,4 +1,7 @@
 //! Implements `Replicas`, through which the engine of volumes submits commands to the cluster and copies its files.
+//!
+//! Volumes have their own raft group. Their data is in *chunks*, files that are named by their digest, and the
+//! *catalog* is their replicated metadata. The *lease holder* of a volume is the member that may write to it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,11 +23,12 @@ use crate::peers::Repeat;
 use crate::volume_group::Group;
 use crate::volumes::VolumeRaft;
 
-/// Work that takes longer than `CHECK_AFTER` continues only while a quorum answers within `QUORUM_WITHIN`.
+/// The pause before each check that a quorum still answers, and before a failed request to copy files is repeated.
 const CHECK_AFTER: Duration = Duration::from_millis(200);
+/// How long a quorum may take to answer such a check. Otherwise the running work fails.
 const QUORUM_WITHIN: Duration = Duration::from_millis(650);
 
-/// How long a command may take while a quorum answers: several elections.
+/// How long a command may take while a quorum answers. The time is enough for several elections.
 const COMMAND_MAX: Duration = Duration::from_secs(15);
 
 /// How long a quorum may take to copy the files of one request, or a lease holder to answer.
@@ -33,7 +37,7 @@ const TRANSFER_MAX: Duration = Duration::from_secs(30);
 /// How soon a command or request that was refused is sent again.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 
-/// How soon the next member is asked for a file while the one before has not answered.
+/// How soon the next member is asked for a file if the previous member has not answered.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
 struct ClusterReplicas {
@@ -52,6 +56,7 @@ fn unavailable(why: impl std::fmt::Display) -> Error {
 }
 
 impl ClusterReplicas {
+    /// The raft of volumes. Fails if the node is stopping, or is excluded from its cluster.
     fn running(&self) -> Result<Arc<VolumeRaft>, Error> {
         let raft = self.raft.upgrade().filter(|raft| !raft.member.stopping.is_requested());
         let raft = raft.ok_or_else(|| unavailable("the node is stopping: try again in a moment"))?;
@@ -62,7 +67,8 @@ impl ClusterReplicas {
     }
 }
 
-/// Waits until a quorum of `members` has succeeded; false if that cannot happen any more.
+/// Runs `attempt` for all `members`, and waits until it has succeeded for a quorum. Returns `false` if all attempts end
+/// without a quorum.
 async fn quorum_of<'a, F>(members: &'a Members, attempt: impl Fn(u64, &'a Node) -> F) -> bool
 where
     F: Future<Output = bool> + Send,
@@ -113,7 +119,7 @@ impl VolumeRaft {
         }
     }
 
-    /// The group, which is founded if it does not exist.
+    /// Waits until the raft group runs on this node. Founds the group if it does not exist.
     async fn volume_group(self: &Arc<Self>) -> Result<&Group, Error> {
         loop {
             if let Some(group) = self.member.volumes.group.get() {
@@ -129,12 +135,16 @@ impl VolumeRaft {
         }
     }
 
+    /// Offers a command to the leader until the command has an outcome. Unless the command `is_repeatable`, also waits
+    /// until this node has applied it.
     async fn submit_to_volumes(
         self: &Arc<Self>,
         record: Bytes,
         is_repeatable: bool,
     ) -> Result<Outcome, Error> {
         let group = self.volume_group().boxed().await?;
+        // The ticket is a random id of the proposal. This node reports the outcome under that id when it applies the
+        // command.
         let mut number = [0; 8];
         self.member.runtime.entropy.fill(&mut number);
         let proposal = Proposal { ticket: u64::from_le_bytes(number), record };
@@ -167,8 +177,9 @@ impl VolumeRaft {
                 outcome = offered => outcome,
                 () = leader_changed => None,
             };
-            // Prefer the ticket's outcome, which is that of the first time the command was applied. The ticket has none
-            // if this node has installed a snapshot instead.
+            // Prefer the ticket's outcome, because a repeated offer can apply the command again, and the ticket has the
+            // first outcome. The ticket has no outcome if this node has installed a snapshot instead of applying the
+            // command.
             if let Some(outcome) = ticket.outcome.try_recv().ok().or(outcome) {
                 return Ok(outcome);
             }
@@ -176,7 +187,8 @@ impl VolumeRaft {
         }
     }
 
-    /// The number of the entry, and its outcome if another node leads.
+    /// Offers a proposal to the leader once. Returns the number of its log entry, and also its outcome if the leader is
+    /// another node.
     async fn offer_to_volumes(
         &self,
         group: &Group,
@@ -243,6 +255,8 @@ impl Replicas for ClusterReplicas {
 
     async fn catch_up(&self, empty_command: Bytes) -> Result<(), Error> {
         let raft = self.running()?;
+        // Wait until this node follows the cluster or knows of the group. Before that, it cannot tell whether volumes
+        // exist.
         let follows = async {
             while raft.member.check().is_err() && !raft.has_volume_group() {
                 raft.member.runtime.clock.sleep(RETRY_AFTER).await;

@@ -1,4 +1,7 @@
 //! Answers the requests of other members about volumes.
+//!
+//! Volumes have their own raft group. The *engine* applies the group's commands, and stores the data of volumes in
+//! files called chunks.
 
 use std::time::Duration;
 
@@ -18,7 +21,8 @@ use crate::raft_requests::answer_raft;
 use crate::volume_group::Group;
 use crate::volumes::VolumeRaft;
 
-/// A leader takes no commands while its log has this many bytes, as it may while it sends them to a slow member.
+/// A leader accepts no commands while its log is larger than this. The log can grow that large while the leader sends
+/// old entries to a slow member.
 const LOG_BYTES_MAX: usize = 3 * CUT_AT_BYTES;
 
 impl Group {
@@ -31,7 +35,8 @@ impl Group {
             && (is_alone || metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < ANSWERED_WITHIN))
     }
 
-    /// As the leader `id`, appends a command and waits until it is applied; returns the number of its entry.
+    /// Appends a command and waits until it is applied. `id` is this node, which must be the leader. Returns the number
+    /// of its entry.
     pub(super) async fn append(&self, id: u64, proposal: Proposal) -> Result<u64, MemberError> {
         if !self.is_led_by(id) || self.log.bytes() > LOG_BYTES_MAX {
             return Err(MemberError::NotReady("this node accepts no commands for volumes at present"));
@@ -54,6 +59,7 @@ impl VolumeRaft {
         reached.map_err(|_| MemberError::BEHIND)?.map(drop).map_err(|_| MemberError::STOPPING)
     }
 
+    /// Answers one request. `parts` are its binary attachments; the answer is returned with its own attachments.
     pub(crate) async fn answer_volumes(
         &self,
         request: VolumeRequest,
@@ -105,6 +111,8 @@ impl VolumeRaft {
                 Answer::Done
             }
             VolumeRequest::Propose { ticket } => {
+                // The ticket is the id of the proposal. Register it first, so that `waiting` receives the command's
+                // outcome.
                 let mut waiting = group_as_leader()?.tickets.ticket(ticket);
                 let appended =
                     group_as_leader()?.append(self.member.id, Proposal { ticket, record: first_part()? });
@@ -117,6 +125,7 @@ impl VolumeRaft {
                 Answer::Applied { index, outcome }
             }
             VolumeRequest::Hold { files, applied } => {
+                // The sender wants this node to keep copies of the files. First catch up with the sender's state.
                 self.wait_volumes_applied(group()?, applied, APPLIED_WITHIN).await?;
                 engine.hold(&files).await?;
                 Answer::Done
@@ -126,6 +135,8 @@ impl VolumeRaft {
                 return Ok((Answer::Done, vec![bytes]));
             }
             VolumeRequest::Call { name, token } => {
+                // Another member forwards an operation to this node, which should hold the volume's lease (the right to
+                // write).
                 match engine.answer_call(&name, token, first_part()?).await {
                     Ok(response) => return Ok((Answer::Done, vec![response])),
                     Err(Error::LeaseLost(_)) => Answer::LeaseLost,

@@ -1,6 +1,8 @@
 //! Keeps the exchanges of a node at its place in the [`Chain`](dockless_pieces::Chain): the line of nodes that pull an
-//! image together, in which each node gets pieces from its parent. A ticket from the keeper of the repository's queue
-//! assigns the place.
+//! image together, in which each node gets pieces from its parent. The parent is the node directly before it.
+//!
+//! For each repository, one member, the *keeper*, keeps a queue of the pulling nodes. The keeper issues *tickets*,
+//! which assign the places in the chain.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -14,7 +16,7 @@ use parking_lot::Mutex;
 use super::Pieces;
 use super::shared::SharedBlob;
 
-/// The maximum number of blobs whose early members are remembered: several times as many as a node fetches ahead.
+/// The maximum number of blobs in `Ticketing::early`. It is several times the number of blobs that a node prefetches.
 const EARLY_BLOBS_MAX: usize = 128;
 
 /// The requests of this node for tickets.
@@ -23,8 +25,8 @@ pub(super) struct Ticketing {
     asking: Arc<tokio::sync::Mutex<()>>,
     /// The keeper and the repository of the queue that the latest pull has joined.
     queue: Mutex<Option<(NodeId, RepositoryName)>>,
-    /// Members that asked for a blob before this node began to fetch it. A node's successors know the node, but the
-    /// node learns of them only when they ask.
+    /// Members that asked for a blob before this node began to fetch it. They are remembered because a ticket names
+    /// only predecessors, so this node learns of its successors only when they ask.
     early: Lru<Digest, Vec<NodeId>>,
 }
 
@@ -35,6 +37,7 @@ impl Default for Ticketing {
 }
 
 impl Ticketing {
+    /// Remembers that a member has asked for a blob that this node does not fetch yet.
     pub(super) fn note_early(&self, digest: Digest, node: NodeId) {
         let mut nodes = self.early.get(&digest).unwrap_or_default();
         if nodes.len() < PREDECESSORS && !nodes.contains(&node) {
@@ -72,7 +75,7 @@ impl Pieces {
         self.update_chain();
     }
 
-    /// Asks for the last place if the node should move there.
+    /// Asks for a new ticket if this node should move to the end of the chain.
     pub(super) fn requeue_if_due(self: &Arc<Self>) {
         if !self.chain.lock().wants_last_place() {
             return;
@@ -82,7 +85,7 @@ impl Pieces {
         let pieces = self.clone();
         self.peers.spawn("last place in a chain", async move {
             let ticket = pieces.queues.take(keeper, &repository).await;
-            // Another pull may have begun meanwhile.
+            // Check again, because another pull may have begun meanwhile.
             let mut chain = pieces.chain.lock();
             if chain.wants_last_place() {
                 chain.on_ticket(pieces.peers.runtime.clock.monotonic(), ticket);
@@ -104,22 +107,24 @@ impl Pieces {
         self.chain.lock().parent()
     }
 
-    /// The members with which to exchange a blob, besides its holder. `others` are the candidates for a node without a
-    /// parent.
+    /// The members with which to exchange a blob, besides the member that is known to have it. `others` are the
+    /// candidates for a node without a parent.
     pub(super) fn partners(&self, blob: &SharedBlob, others: &[NodeId]) -> Vec<NodeId> {
         let queue = self.ticketing.queue.lock().clone();
         let Some((_, queued_for)) = queue else { return others.to_vec() };
         let chain = self.chain.lock();
         let mut nodes = chain.predecessors().to_vec();
         nodes.extend(self.ticketing.early.get(&blob.digest).unwrap_or_default());
-        // Add the other members for a second repository too: the predecessors might not pull from it.
+        // Add `others` if this node does not follow its predecessors. Also add them if the blob is of another
+        // repository than the ticket, because the predecessors might not pull from that repository.
         if !chain.follows_predecessors() || queued_for != blob.repository {
             nodes.extend(others);
         }
         nodes
     }
 
-    /// Handles a neighbour's message that it has skipped its parent.
+    /// Handles the message that the neighbour `from` has skipped its lagging parent at `place`. The message is ignored
+    /// if that neighbour was skipped itself.
     pub(super) fn on_skip(&self, blob: &SharedBlob, from: NodeId, place: Place) {
         let now = self.peers.runtime.clock.monotonic();
         if self.laggards.lock().was_skipped(now, from) {

@@ -24,11 +24,14 @@ use crate::pieces::handshake::{self, WITHOUT_LINK_BYTES_MIN};
 /// The first bytes of a connection for exchanges. No HTTP request begins like this.
 const INTRODUCTION: &[u8; 9] = b"PIECES/1 ";
 
-/// The rest of the first line of a link, and its answer. Older members answer `no`.
+/// The rest of the first line of a connection that asks to become a link. Older members answer `no`.
 const LINK: &str = "link";
+/// The answer that accepts a link.
 const LINK_ACCEPTED: &str = "ok link";
 
-/// The third word of a line that opens a channel, from a member that knows chains. Older members ignore it.
+/// The last word of the line `DIGEST REPOSITORY chain`, which opens a channel. Older members ignore the word.
+///
+/// It says that the sender supports chains, in which each node passes pieces on to the next node.
 const CHAIN: &str = "chain";
 
 /// The maximum length of the first line: a digest and the name of a repository.
@@ -44,15 +47,15 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 /// How long a member is assumed not to support links. Then it is asked again, because it may have been upgraded.
 const WITHOUT_LINK_FOR: Duration = Duration::from_secs(60);
 
-/// The number of members whose links are remembered: the neighbours of many images.
+/// The number of members whose links are remembered. It is enough for the exchanges of many images.
 const LINKS_MAX: usize = 1_024;
 
-/// The links that this node has opened. Each is locked while it connects.
+/// The links that this node has opened. A member's entry is locked while this node connects to that member.
 pub(super) struct Links(Lru<NodeId, Arc<Mutex<Option<LinkState>>>>);
 
 enum LinkState {
     Opened(Arc<Link>),
-    /// The member did not support links at this time.
+    /// The member refused a link at the given monotonic time.
     Unsupported(Duration),
 }
 
@@ -63,13 +66,15 @@ impl Links {
 }
 
 impl Pieces {
-    /// Begins an exchange with a member; `None` if it neither has nor fetches the blob, or does not exchange it.
+    /// Begins an exchange with a member; `None` if the member neither has nor fetches the blob, or refuses the
+    /// exchange.
     pub(super) async fn open_exchange(
         self: &Arc<Self>,
         blob: &SharedBlob,
         node: &NodeId,
     ) -> io::Result<Option<Neighbour>> {
         let clock = &*self.peers.runtime.clock;
+        // A guest (a node that is not a member) must first show the other node its permit to read the blob.
         if let Some(guest) = &self.peers.guest {
             guest.until_permit_is_shown(node, &blob.digest).await;
         }
@@ -107,6 +112,7 @@ impl Pieces {
         Ok(Some(link))
     }
 
+    /// Begins an exchange on a separate connection, for a member without links.
     async fn open_connection(&self, blob: &SharedBlob, node: &NodeId) -> io::Result<Option<Neighbour>> {
         if blob.size < WITHOUT_LINK_BYTES_MIN || self.peers.guest.is_some() {
             return Ok(None);
@@ -120,7 +126,7 @@ impl Pieces {
         Ok(Some(Neighbour { ends: unshared_ends(stream), abilities }))
     }
 
-    /// Connects to a member and sends the first line. Returns its answer.
+    /// Connects to a member and sends the first line. Returns the connection and the member's answer.
     async fn introduce(&self, node: &NodeId, line: &str) -> io::Result<(PeerStream, String)> {
         let mut stream = self.limited(self.peers.discovery.connect(node).await?);
         stream.write_all(&[INTRODUCTION, line.as_bytes(), b"\n"].concat()).await?;
@@ -129,6 +135,7 @@ impl Pieces {
         Ok((stream, answer))
     }
 
+    /// Makes a link of a connection, and spawns the task that does its I/O.
     fn run_link(self: &Arc<Self>, node: NodeId, stream: PeerStream, idle: Duration) -> Arc<Link> {
         let (link, queue) = Link::new();
         let pieces = self.clone();
@@ -144,8 +151,8 @@ impl Pieces {
         link
     }
 
-    /// Takes over an incoming connection if it is for exchanges. Returns any other connection, with a copy of its first
-    /// bytes.
+    /// Takes over an incoming connection if it is for exchanges. Any other connection is returned, with a copy of its
+    /// first bytes.
     pub async fn accept(
         self: &Arc<Self>,
         mut incoming: IncomingStream,
@@ -200,11 +207,15 @@ impl Pieces {
         let accept = Control::Accept { size: blob.size, is_relay, knows_chains: true };
         if ends.output.write(&mut accept.encode()).await.is_ok() {
             let knows_chains = line.split(' ').nth(2) == Some(CHAIN);
+            // Treat the opening member as a relay, a node that passes on what it receives: it is downloading the blob
+            // itself.
             let abilities = Abilities::Link { is_relay: true, knows_chains };
             blob.exchange_with(&self, node, node, Neighbour { ends, abilities }).await;
         }
     }
 
+    /// The exchange of the blob in a line that begins with `DIGEST REPOSITORY`. If there is no exchange, remembers the
+    /// member for a later download of the blob.
     async fn named_blob(self: &Arc<Self>, node: &NodeId, line: &str) -> Option<Arc<SharedBlob>> {
         let mut words = line.split(' ');
         let digest = Digest::parse(words.next()?).ok()?;
@@ -217,6 +228,7 @@ impl Pieces {
     }
 }
 
+/// Begins an exchange on a new channel of a link; `None` if the member refuses.
 async fn open_channel(
     link: &Arc<Link>,
     blob: &SharedBlob,

@@ -1,4 +1,8 @@
 //! Receives a blob in pieces and returns its bytes in order.
+//!
+//! The download connects to the *holder*, a member that is known to have the blob, and to members that may be fetching
+//! the blob too. Nodes that pull together may form a *chain*, in which each node gets its pieces from the node before
+//! it, its *parent*. If the exchange stalls, the caller falls back to an HTTP download from a single member.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,19 +33,22 @@ const NEIGHBOURS: usize = 16;
 /// After this time without a new piece, the download falls back to a single member, unless bytes arrive steadily.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
 
-/// The maximum wait for a piece while members are busy with other blobs or receivers. Falling back sooner would add load to the
-/// busiest member, and make further downloads fall back.
+/// The maximum wait for a piece while members are busy with other blobs or receivers.
+///
+/// Falling back sooner would add load to the busiest member, and make further downloads fall back.
 const TURN_WITHIN: Duration = Duration::from_secs(90);
 
-/// After this time without a new piece, all members may send the missing ones, unless bytes arrive steadily.
+/// After this time without a new piece, all members are asked for the missing pieces, unless bytes arrive steadily.
 const ASKED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Bytes arrive steadily if their rate is at least a tenth of the average so far. A piece is then late only because it
-/// is large for the link. A lower rate means that members withhold pieces.
+/// Bytes arrive steadily if their rate is at least the average so far divided by this number.
+///
+/// A piece is then late only because it is large for the link. A lower rate means that members withhold pieces.
 const STEADY_PART: u128 = 10;
 
-/// The maximum number of reconnects after all connections were lost, and the pause before each.
+/// The maximum number of reconnects after all connections were lost.
 const ATTEMPTS_MAX: usize = 5;
+/// The pause before each reconnect.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// The download of a blob that other members may be fetching too.
@@ -55,11 +62,11 @@ pub struct PieceDownload {
     /// The members that the download has tried to connect to. It connects only when bytes are wanted, not for a request
     /// that only needs the size.
     tried: Mutex<BTreeSet<NodeId>>,
-    /// Whether the member that has the blob does not exchange it, for example because only its engine has it.
+    /// Whether the holder refuses the exchange, for example because only its container engine has the blob.
     is_refused: Arc<AtomicBool>,
     /// When the download began, and the number of bytes that had arrived by then.
     began: (Duration, u64),
-    /// Whether the missing pieces did not arrive.
+    /// Whether the download has given up waiting for the missing pieces.
     has_failed: AtomicBool,
 }
 
@@ -72,7 +79,8 @@ impl PieceDownload {
         size: u64,
         holder: &Member,
     ) -> io::Result<Self> {
-        // Only a check: the transfer of the registry allocates the space, or does without the file.
+        // Only check that there is enough disk space. The registry's transfer, which reads this download, allocates the
+        // space itself or does not keep the file.
         drop(pieces.peers.runtime.budget.allocate(Priority::Cache, size).await?);
         let directory = pieces.directory.clone();
         let opening = pieces.opening.lock().await;
@@ -123,7 +131,7 @@ impl PieceDownload {
         })
     }
 
-    /// Opens a connection to every member without one.
+    /// Connects again to every partner that has no connection.
     fn connect_again(&self) {
         self.tried.lock().clear();
         self.connect();
@@ -147,7 +155,7 @@ impl PieceDownload {
                     Ok(Some(neighbour)) => {
                         let own = pieces.peers.discovery.id();
                         let exchange = blob.exchange_with(&pieces, node, own, neighbour);
-                        // The exchange begins when it is first polled.
+                        // Poll the exchange once before `end_opening`, because the first poll registers the connection.
                         let mut exchange = std::pin::pin!(exchange);
                         let begun = futures_util::poll!(&mut exchange);
                         blob.end_opening(&node);
@@ -166,7 +174,7 @@ impl PieceDownload {
     }
 
     /// Whether bytes still arrive at about the usual rate, although no piece was completed. `before` is the byte count
-    /// of `within` ago.
+    /// at the start of the period, and `within` is its length.
     fn is_steady(&self, before: u64, within: Duration) -> bool {
         let (since, first) = self.began;
         let now = self.blob.arrived_bytes().load(Ordering::Relaxed);
@@ -174,7 +182,7 @@ impl PieceDownload {
         is_steady(now - before, within, now - first, passed)
     }
 
-    /// A reader for any part of the blob, which requests the pieces that it needs ahead of their turn.
+    /// A reader for any part of the blob, which requests the pieces that it needs before all other pieces.
     pub fn ahead(&self) -> Arc<dyn BlobRead> {
         Arc::new(Ahead { pieces: self.pieces.clone(), blob: Arc::downgrade(&self.blob) })
     }
@@ -184,7 +192,7 @@ impl PieceDownload {
         self.blob.arrived_bytes().clone()
     }
 
-    /// Marks the pieces as not needed by a later download, because the blob is received in another way.
+    /// Marks the received pieces for deletion, because the blob is received in another way.
     pub fn discard(&self) {
         self.blob.discard();
     }
@@ -224,7 +232,7 @@ impl PieceDownload {
                 }
                 attempts += 1;
                 // Wait before reconnecting. If two members connect to each other at once, one connection is closed,
-                // perhaps before the other is registered here.
+                // perhaps before the other connection is registered here.
                 clock.sleep(AGAIN_AFTER).await;
                 if self.blob.connections() == 0 {
                     self.connect_again();
@@ -239,6 +247,7 @@ impl PieceDownload {
         false
     }
 
+    /// Whether no connection is open or being opened.
     fn is_alone(&self) -> bool {
         self.blob.connections() == 0 && !self.blob.is_opening()
     }
@@ -249,7 +258,7 @@ impl PieceDownload {
         if suppliers.is_empty() { vec![self.holder] } else { suppliers.into_iter().collect() }
     }
 
-    /// Whether only silent members have the missing pieces, while an upstream registry could send them.
+    /// Whether all members with the missing pieces have stopped answering, while an upstream registry could send them.
     fn is_deserted(&self) -> bool {
         let peers = &self.pieces.peers;
         let suppliers = self.suppliers();
@@ -268,7 +277,7 @@ impl PieceDownload {
     }
 
     /// Whether to fall back to HTTP: the holder refuses the exchange, and no other member is connected. A small blob
-    /// does not wait for other members, because it arrives before they could offer pieces.
+    /// does not wait for other members, because HTTP delivers it before they could offer pieces.
     fn needs_http(&self) -> bool {
         let is_small = self.blob.size < WITHOUT_LINK_BYTES_MIN;
         self.is_refused.load(Ordering::Relaxed) && (is_small || self.is_alone())
@@ -278,7 +287,7 @@ impl PieceDownload {
     /// stalled.
     async fn progresses(&self, offset: u64, changes: &mut watch::Receiver<u64>) -> bool {
         let own = || self.blob.arrived_bytes().load(Ordering::Relaxed);
-        let of_others = || self.pieces.arrived.load(Ordering::Relaxed).wrapping_sub(own());
+        let other_blobs_bytes = || self.pieces.arrived.load(Ordering::Relaxed).wrapping_sub(own());
         let before = own();
         let pieces = self.blob.held_pieces();
         let mut waited = Duration::ZERO;
@@ -286,9 +295,11 @@ impl PieceDownload {
         let has_news = || {
             self.blob.held_pieces() != pieces || self.blob.has(offset) || self.is_alone() || self.needs_http()
         };
+        // The value of `waited` when the senders were last seen busy with other blobs or receivers. The timeout starts
+        // anew then.
         let mut busy_at = Duration::ZERO;
         while waited < (busy_at + PROGRESS_WITHIN).min(TURN_WITHIN) {
-            let others_before = of_others();
+            let other_blobs_before = other_blobs_bytes();
             let of_receivers_before = self.blob.pieces_of_receivers();
             let news = async {
                 while !has_news() {
@@ -300,8 +311,8 @@ impl PieceDownload {
                 return news.is_some();
             }
             waited += ASKED_WITHIN;
-            let others_arrive = of_others() != others_before;
-            if others_arrive && self.blob.is_offered()
+            let other_blobs_arrive = other_blobs_bytes() != other_blobs_before;
+            if other_blobs_arrive && self.blob.is_offered()
                 || self.blob.pieces_of_receivers() > of_receivers_before
                 || self.has_busy_sender()
             {
@@ -313,16 +324,17 @@ impl PieceDownload {
             if self.is_steady(before, waited) {
                 continue;
             }
+            // Give up if the holder refuses the exchange and no byte has arrived since the download began.
             if self.is_refused.load(Ordering::Relaxed) && own() == self.began.1 {
                 return false;
             }
-            // Do not ask all members too early. Before the first bytes, they are busy with other receivers or have no
-            // pieces yet. While other blobs arrive, this blob probably waits for its turn. In a chain, a short pause
-            // reaches every later node, and their requests would crowd out the chain on all links.
+            // Do not ask all members too early. Before the first bytes arrive, the members are busy with other
+            // receivers or have no pieces yet. While other blobs arrive, this blob probably waits for its turn. In a
+            // chain, a short pause reaches every later node, and their requests would crowd out the chain on all links.
             let has_begun = before > self.began.1;
             let awaits_parent =
                 waited < PROGRESS_WITHIN && self.blob.review(|exchange| exchange.is_following());
-            let has_stalled = has_begun && !others_arrive && !awaits_parent;
+            let has_stalled = has_begun && !other_blobs_arrive && !awaits_parent;
             if has_stalled || waited > TURN_WITHIN / 3 {
                 self.blob.ask_all();
             }
@@ -356,8 +368,8 @@ impl ArrivingFile for PieceDownload {
     fn shared_senders(&self) -> Vec<Arc<str>> {
         let peers = &self.pieces.peers;
         let mut senders = self.blob.review(|exchange| exchange.shared_senders());
-        // In a chain, count all connected members of the zone: most nodes of a long chain are not neighbours, yet the
-        // link of each is saturated.
+        // In a chain, count all connected members of the zone, because the network link of each is saturated. Most
+        // nodes of a long chain are not connected to this exchange.
         if self.pieces.is_queued() {
             senders.extend(
                 peers.connected().iter().filter(|member| peers.is_near(member)).map(|member| member.node),

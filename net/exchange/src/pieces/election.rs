@@ -1,10 +1,12 @@
 //! Elects the one agent that fetches a manifest or layer from its registry.
 //!
-//! Only an agent that is pulling the image can fetch, because it has its client's login. So each agent that finds the
-//! content nowhere asks the *arbiter*, the agent whose id is closest to the digest, and the first to ask wins.
+//! An *agent* is a node that fetches from an upstream registry with its client's login. So only an agent that is
+//! pulling the image can fetch. An agent that finds the content on no other node asks the *arbiter*, the agent whose id
+//! is closest to the digest. The first agent to ask wins.
 //!
 //! Example: A and B pull, and C is the arbiter. C answers "A" to both, and B gets the layer from A as it arrives. If A
-//! fails, B reports that to C and takes A's place. Agents that disagree on the arbiter only fetch a second copy.
+//! fails, B reports that to C and takes A's place. If agents disagree on the arbiter, the only cost is a second
+//! download.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +24,13 @@ use parking_lot::Mutex;
 /// has it.
 const WINNER_HOLDS: Duration = Duration::from_secs(10 * 60);
 
-/// The maximum number of remembered winners: enough for the layers of some hundred images.
+/// The maximum number of remembered winners: enough for the layers of a few hundred images.
 const WINNERS_MAX: usize = 4_096;
 
 /// The number of arbiters, and of winners, that an agent tries before it fetches for itself.
 const ATTEMPTS_MAX: usize = 3;
 
-/// The time limit for an arbiter that is busy, but not silent.
+/// How long to wait for a busy arbiter, as long as it still responds to probes.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// One agent's side of all elections, as a candidate and as an arbiter.
@@ -37,10 +39,12 @@ pub struct FetcherElection {
     winners: Mutex<Winners>,
 }
 
-/// By digest, the winner and the time until which it counts.
+/// Maps each digest to its winner and to the time at which the win expires.
 struct Winners(Lru<Digest, (NodeId, Duration)>);
 
 impl Winners {
+    /// Returns the current winner. `asker` wins if there is none, or if the current winner is the agent that has
+    /// `failed`.
     fn elect(&mut self, digest: &Digest, asker: NodeId, failed: Option<NodeId>, now: Duration) -> NodeId {
         let winner = match self.0.get(digest) {
             Some((winner, until)) if now < until && failed != Some(winner) => winner,
@@ -56,14 +60,15 @@ impl FetcherElection {
         Self { peers, winners: Mutex::new(Winners(Lru::new(WINNERS_MAX))) }
     }
 
-    /// Whether this node takes part. Guests agree by their permits instead.
+    /// Whether this node takes part. A guest (a node that is not a member of the swarm) does not: guests choose their
+    /// fetcher in another way.
     #[must_use]
     pub fn applies(&self) -> bool {
         self.peers.sharing.settings.is_agent && self.peers.guest.is_none()
     }
 
-    /// The other agent that is elected to fetch the content, and for which `accepts` is true; `None` if this agent
-    /// should fetch.
+    /// Returns the agent that is elected to fetch the content; `None` if this agent should fetch. If `accepts` returns
+    /// `false` for a winner, that winner is reported as failed.
     pub async fn fetcher<F: Future<Output = bool>>(
         &self,
         digest: &Digest,
@@ -83,6 +88,7 @@ impl FetcherElection {
         None
     }
 
+    /// Asks the closest arbiter that answers for the winner. `failed` is a previous winner that must be replaced.
     async fn ask_arbiter(&self, digest: &Digest, failed: Option<NodeId>) -> Option<NodeId> {
         let peers = &self.peers;
         let own_id = peers.discovery.id();
@@ -99,7 +105,8 @@ impl FetcherElection {
             let asking = peers.client.ask(&arbiter, request(Method::POST, &path, Bytes::new()), ANSWER_MAX);
             match peers.unless_silent(&arbiter, Asked::Content, SILENT_AFTER, Box::pin(asking)).await {
                 Ok(Some((_, body))) => return serde_json::from_slice::<String>(&body).ok()?.parse().ok(),
-                // Agents of release 0.3.0 let the closest one fetch.
+                // The arbiter runs release 0.3.0, which has no elections. In that release, the closest agent (the
+                // arbiter) fetches.
                 Ok(None) if failed.is_none() => return Some(arbiter),
                 Ok(None) | Err(_) => {}
             }

@@ -15,7 +15,7 @@ use dockless_runtime::{DiskFile, OpenMode, Priority, Runtime, Stat};
 use dockless_store::{BlobRead, UploadReader, piece_bytes};
 use parking_lot::Mutex;
 
-/// A sparse file. It stays on the disk while pieces are missing, so that a later download can go on with it.
+/// A sparse file. It stays on the disk while pieces are missing, so that a later download can resume.
 pub(super) struct PieceFile {
     runtime: Runtime,
     path: PathBuf,
@@ -89,7 +89,7 @@ impl PieceFile {
             return Ok(());
         }
         let _allocation = self.runtime.budget.try_allocate(Priority::Push, bytes.len() as u64)?;
-        // `take` leaves `None` behind if one of the next steps fails.
+        // Take the expected metadata out, so that the field stays `None` if one of the next steps fails.
         let expected_stat = state.expected_stat.take();
         let is_unchanged = expected_stat == Some(self.file.stat()?);
         write_all_at(&*self.file, bytes, piece as u64 * self.piece_bytes)?;
@@ -98,9 +98,10 @@ impl PieceFile {
         Ok(())
     }
 
-    /// Ends the writes to a complete file. Returns its metadata, unless another program has changed the file. Only the
-    /// first call gets the metadata: the downloads for several repositories share the file, and only one of them can
-    /// move it.
+    /// Ends the writes to a complete file. Returns its metadata, unless another program has changed the file.
+    ///
+    /// Only the first call gets the metadata, because the downloads for several repositories share the file, and only
+    /// one of them can move it.
     pub(super) fn seal(&self) -> Option<Stat> {
         let mut state = self.state.lock();
         state.is_sealed = true;

@@ -1,5 +1,5 @@
-//! The first copy of a blob, from an upstream registry or from another zone: one member fetches it, and the others get its
-//! pieces meanwhile.
+//! Brings the first copy of a blob into a zone (a group of nearby members), from an upstream registry or from another
+//! zone. One member, the *fetcher*, downloads the blob, and passes its pieces on to the other members meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,8 @@ use http::Method;
 use super::Pieces;
 use super::shared::SharedBlob;
 
-/// How long to wait for the answer of the member that should fetch a blob. It answers once the blob has begun.
+/// How long to wait for the answer of the member that should fetch a blob. That member answers once the blob begins to
+/// arrive.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// The fetcher is chosen among this many members closest to the digest. If all are silent, each node fetches the blob
@@ -28,7 +29,7 @@ const FETCHERS_MAX: usize = 8;
 /// How long the upstream registry may take to begin to send a blob.
 const BEGUN_WITHIN: Duration = Duration::from_secs(10);
 
-/// The polling interval while waiting for a blob to begin.
+/// The polling interval while waiting for a blob to begin to arrive.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// The time limit of one wait for a blob. The wait is repeated until the transfer ends.
@@ -38,8 +39,9 @@ impl Pieces {
     /// Asks one member to fetch a blob that only an upstream registry or another zone has, so that the blob enters this
     /// zone once.
     ///
-    /// The fetcher is the member of this zone whose id is closest to the digest, or the elected agent. `holder` is a
-    /// member that has the blob. Returns the fetcher and the size of the blob; `None` if this node should fetch it.
+    /// The fetcher is the member of this zone whose id is closest to the digest. Agents, which are nodes that fetch
+    /// with their client's login, elect the fetcher instead. `holder` is a member that has the blob. Returns the
+    /// fetcher and the size of the blob; `None` if this node should fetch it.
     pub async fn fetcher_for_all(
         &self,
         repository: &RepositoryName,
@@ -48,7 +50,7 @@ impl Pieces {
     ) -> Option<(Member, u64)> {
         let is_far = match holder {
             Some(holder) => !self.peers.is_near(holder),
-            // A blob that another repository has here needs no download.
+            // The blob must come from the upstream registry, unless this node has it in another repository.
             None => self.peers.registry.is_mirrored(repository) && !self.has_blob(digest),
         };
         if !is_far || self.is_fetched_here(digest) {
@@ -92,6 +94,8 @@ impl Pieces {
                     asking.await
                 }
             };
+            // Try the next candidate only if this one has gone silent. After any other failure, this node fetches the
+            // blob itself.
             match answer {
                 Ok(Some(_)) => return Some((self.peers.discovery.member(node)?, size)),
                 Err(_) if self.peers.silence(node) >= SILENT_AFTER => {}
@@ -105,14 +109,17 @@ impl Pieces {
         None
     }
 
+    /// Whether this node stores the blob in any repository.
     fn has_blob(&self, digest: &Digest) -> bool {
         let holders =
             self.peers.registry.stored().view().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
         holders.is_ok_and(|holders| !holders.is_empty())
     }
 
-    /// Whether a blob that this node has or receives may be given to the readers of a repository. Where private blobs are
-    /// shared, a manifest that names one is not enough.
+    /// Whether a blob that this node has or receives may be given to the readers of a repository.
+    ///
+    /// If members share private blobs, the repository itself must have or be receiving the blob. A manifest that only
+    /// names the blob is not enough.
     fn belongs_to(&self, repository: &RepositoryName, digest: &Digest) -> bool {
         let registry = &self.peers.registry;
         !self.peers.sharing.shares_private()
@@ -122,16 +129,16 @@ impl Pieces {
 
     /// Fetches a blob for a member. Returns whether the member can rely on getting the blob from this node.
     ///
-    /// The member must ask the upstream registry itself if that registry refuses this node, is still spooling, or
-    /// needed a login. The member links the blob into the repository, so a private blob of another repository does not
-    /// count.
+    /// The member must ask the upstream registry itself if that registry refuses this node, has not begun to deliver
+    /// readable bytes in time, or required a login. A private blob of another repository does not count, because the
+    /// member would link it into the requested repository.
     pub async fn fetch_for(self: &Arc<Self>, member: Option<&Member>, asked: FetchRequest) -> bool {
         let repository = asked.repository.clone();
         let digest = asked.digest.clone();
         if self.peers.registry.is_mirrored(&repository) {
             self.peers.registry.check_visibility(&repository, Some(&asked.manifest)).await;
         } else if !self.peers.sharing.shares_private() {
-            // Every blob that the member can get from here is public.
+            // Skip the access checks, because every blob that the member can get from here is public.
             return self.fetch(asked);
         }
         if !self.peers.sharing.may_read(member, &repository) || !self.fetch(asked) {
@@ -148,7 +155,8 @@ impl Pieces {
         has_begun() && self.peers.sharing.may_read(member, &repository)
     }
 
-    /// Fetches a blob for other members. Returns `false` if this node neither mirrors the repository nor is in a zone.
+    /// Starts to fetch a blob for other members, in the background. Returns `false` if this node neither mirrors the
+    /// repository nor is in a zone.
     pub(super) fn fetch(self: &Arc<Self>, asked: FetchRequest) -> bool {
         if !self.peers.registry.is_mirrored(&asked.repository) && self.peers.sharing.settings.zone.is_empty()
         {
@@ -170,13 +178,14 @@ impl Pieces {
 
     async fn fetch_and_share(self: &Arc<Self>, asked: &FetchRequest) -> Result<(), Error> {
         let FetchRequest { repository, manifest, digest } = asked;
-        // The manifest has the size of the blob, without which nobody could read it meanwhile.
+        // Fetch the manifest first, because it states the blob's size. Without the size, nobody could read the blob
+        // while it arrives.
         let reference = Reference::Digest(manifest.clone());
         self.peers.registry.manifest(&RequestContext::by_owner(repository), &reference).await?;
         let has_ended = AtomicBool::new(false);
         let fetch = async {
             let fetched = loop {
-                // A transfer that stands still fails by itself.
+                // This loop needs no time limit, because a stalled transfer fails by itself.
                 match self.peers.registry.prefetcher().fetch_blob(repository, digest, WAITED_MAX).await {
                     Ok(progress) if !progress.done => {}
                     result => break result.map(drop),
@@ -209,7 +218,8 @@ impl Pieces {
         fetched
     }
 
-    /// Offers the pieces of a blob as they arrive, with the hash states that the store records to verify them.
+    /// Offers the pieces of a blob as they arrive, together with the state of the blob's hash after each piece.
+    /// Receivers verify the pieces with these states.
     async fn offer_arriving(&self, shared: &SharedBlob, arriving: &dockless_store::Blob) {
         let last = shared.pieces() - 1;
         let mut end = 0;
@@ -229,6 +239,8 @@ impl Pieces {
             }
             self.send_more();
         }
+        // The last piece needs no hash state, because the blob's digest verifies it. All earlier pieces must have been
+        // offered.
         if offered < last {
             return shared.close();
         }

@@ -1,5 +1,7 @@
-//! The exchanges of a guest, a node that pulls from a registry without being a member: which blobs it offers, and to
-//! whom.
+//! Decides which blobs a guest offers, and to whom.
+//!
+//! A *guest* is a node that pulls from a swarm's registry without being a member of the swarm. Guests exchange pieces
+//! of blobs with each other. A *permit* proves that a guest may read a blob.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,12 +27,14 @@ impl Pieces {
         if is_here() {
             return true;
         }
+        // Offer a missing blob only if this guest has a permit for it, and a manifest that refers to it.
         let Some((repository, _)) = guest.permits.own(digest) else { return false };
         let Some((manifest, _)) = ledger::stated(registry, &repository, digest) else { return false };
         if registry.arriving_blob(&repository, digest).is_none() && guest.yields_to(asker, digest) {
             return false;
         }
         self.fetch(FetchRequest { repository, manifest, digest: digest.clone() });
+        // Wait for the download to begin, but answer well before the asker's timeout.
         let until = clock.monotonic() + GUEST_ANSWER_MAX * 2 / 3;
         while !is_here() && self.is_fetched_here(digest) && clock.monotonic() < until {
             clock.sleep(CHECK_EVERY).await;

@@ -1,4 +1,7 @@
 //! Lets the files of interrupted downloads be evicted when the disk is full.
+//!
+//! Each file has the pieces of one blob that were received so far. Its name is the blob's SHA-256 digest in
+//! hexadecimal.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use dockless_runtime::{CacheEntry, Evictable, async_trait, timeout};
 
 use super::Pieces;
 
-/// How long an eviction waits for downloads that open their files.
+/// How long an eviction waits for the lock that a download holds while it opens its file.
 const OPENED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Pieces {
@@ -45,7 +48,7 @@ impl Evictable for Pieces {
             }
             Ok(entries)
         };
-        // The directory does not exist before the first download.
+        // Treat an error as an empty list, because the directory does not exist before the first download.
         runtime.blocking("list pieces", list).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 }

@@ -1,7 +1,8 @@
-//! A connection that the exchanges of all blobs between two members share, each on a channel of its own.
+//! A link is one connection between two members, over which they exchange the pieces of all blobs. The exchange of each
+//! blob has its own numbered channel on the link.
 //!
-//! An image has many layers. A connection for each layer and each neighbour would cost more than the small layers are
-//! worth.
+//! An image has many layers. A connection for each layer and each neighbour would cost more than exchanging the small
+//! layers saves.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -17,22 +18,23 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
 
-/// The maximum number of blobs that are exchanged over one link. Further ones are refused, and sent over HTTP.
+/// The maximum number of blobs that are exchanged over one link. Further blobs are refused, and sent over HTTP.
 const CHANNELS_MAX: usize = 256;
 
-/// The messages that a channel buffers while its exchange verifies a piece: 1 MiB of blocks. With a full buffer, the
-/// whole link waits.
+/// The number of messages that a channel buffers while its exchange verifies a piece. They hold up to 1 MiB of data.
+/// With a full buffer, the whole link waits.
 const RECEIVED_MAX: usize = 16;
 
-/// A member that reads nothing for this long is gone.
+/// A member that reads nothing for this long is considered gone.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
 
-/// The type of a message, and the bytes after its length.
+/// The type of a message, and its payload.
 pub(super) type Frame = (u8, Bytes);
 
 /// The state of a shared connection. [`Link::run`] does its I/O.
 pub(super) struct Link {
     outgoing: mpsc::Sender<Outgoing>,
+    /// For each channel number, the queue to which received messages go.
     channels: Mutex<HashMap<u32, mpsc::Sender<Frame>>>,
     /// The number of the last channel that this node opened.
     opened: AtomicU32,
@@ -56,7 +58,7 @@ pub(super) struct Ends {
 
 /// The receiving end of an exchange.
 pub(super) enum Input {
-    /// A connection of its own, with an older member.
+    /// A separate connection, with a member of an older release that has no links.
     Stream(ReadHalf<PeerStream>),
     Channel(mpsc::Receiver<Frame>),
 }
@@ -67,7 +69,7 @@ pub(super) enum Output {
     Channel(Channel),
 }
 
-/// Closes the channel when it is dropped.
+/// A handle to a channel. Dropping the handle closes the channel.
 pub(super) struct Channel {
     link: Arc<Link>,
     number: u32,
@@ -76,7 +78,8 @@ pub(super) struct Channel {
 impl Link {
     /// Creates a link, and the queue of messages that [`Link::run`] writes.
     pub(super) fn new() -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
-        // Each channel queues at most one write and its `Close`. The last third is for the `Close` of refused channels.
+        // Each channel queues at most one write and its `Close`. The last third of the capacity is for the `Close` of
+        // refused channels.
         let (outgoing, queue) = mpsc::channel(3 * CHANNELS_MAX);
         let (channels, opened) = Default::default();
         let (close, closing) = shutdown();
@@ -140,6 +143,7 @@ impl Link {
         mut read: ReadHalf<PeerStream>,
         on_open: impl Fn(String, Ends),
     ) -> io::Result<()> {
+        // A `Channel` message selects the channel to which the following messages belong.
         let mut current_channel = 0;
         loop {
             let (kind, rest) = read_frame(&mut read).await?;
@@ -177,7 +181,7 @@ impl Link {
                 Err(_) if self.channels.lock().is_empty() => return write.shutdown().await,
                 Err(_) => continue,
             };
-            // Small messages of several channels share a packet.
+            // Batch the queued messages, so that small messages of several channels share a packet.
             while let Some(outgoing) = next {
                 bytes.extend_from_slice(&Control::Channel(outgoing.channel).encode());
                 bytes.extend_from_slice(&outgoing.bytes);
@@ -190,10 +194,10 @@ impl Link {
             };
             timeout(clock, WRITTEN_WITHIN, written).await.map_err(|_| ErrorKind::TimedOut)??;
             bytes.clear();
-            // A list can be large.
+            // Shrink the buffer, because a message with a list of piece hashes can be large.
             bytes.shrink_to(2 * BLOCK_BYTES_MAX);
             for Outgoing { bytes, written, .. } in batch.drain(..) {
-                // The exchange may have ended meanwhile.
+                // Give the buffer back. Ignore a failure, because the exchange may have ended meanwhile.
                 let _ = written.map(|written| written.send(bytes));
             }
         }
@@ -235,8 +239,8 @@ impl Input {
 }
 
 impl Output {
-    /// Writes whole messages, and empties `bytes`. Returns when the system has taken them, so that the choice of the next piece
-    /// is not made long before it is sent.
+    /// Writes whole messages, and empties `bytes`. Returns only when the operating system has accepted the bytes, so
+    /// that the caller does not choose the next piece long before it can be sent.
     pub(super) async fn write(&mut self, bytes: &mut Vec<u8>) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
@@ -255,7 +259,7 @@ impl Output {
             }
         }
         bytes.clear();
-        // A list can be large.
+        // Shrink the buffer, because a message with a list of piece hashes can be large.
         bytes.shrink_to(BLOCK_BYTES_MAX);
         Ok(())
     }

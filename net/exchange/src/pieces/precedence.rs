@@ -1,23 +1,25 @@
-//! Gives the spans (parts of layers) that a container waits for priority over pieces on this node's uplink.
+//! Shares this node's uplink between two kinds of traffic to other members. *Spans* are the parts of layers that a
+//! starting container waits for. *Pieces* are the parts of bulk transfers of whole blobs. Spans have priority.
 //!
-//! A container's start reads a few megabytes in many round trips, while the replication of the same image fills the
-//! link.
+//! Spans need priority because a starting container reads a few megabytes in many round trips, while the pieces of the
+//! same image fill the link.
 
 use std::time::Duration;
 
 use dockless_runtime::Clock;
 use parking_lot::Mutex;
 
-/// How long a span has precedence after it was asked for. The next request of a start comes within this time.
+/// How long a span has precedence after it was asked for. A starting container sends its next request within this time.
 const AFTER_REQUEST: Duration = Duration::from_millis(500);
 
-/// The pause before each block while spans have precedence. Pieces keep moving, so that no member considers this node
-/// stalled.
+/// The pause before each block of a piece while spans have precedence. Pieces still keep moving, so that no member
+/// considers this node stalled.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Pieces yield only during the first `YIELDING` of each `PERIOD`, so that a container that keeps reading cannot starve
 /// them.
 const YIELDING: Duration = Duration::from_secs(5);
+/// The length of one cycle, in which pieces first yield and then run at full speed.
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// When members asked for urgent spans.
@@ -31,7 +33,7 @@ struct Requests {
 }
 
 impl Precedence {
-    /// Notes that a span is sent for which a reader waits.
+    /// Notes that this node is sending a span that a reader waits for.
     pub fn note_urgent_span(&self, now: Duration) {
         let mut requests = self.0.lock();
         let began = requests.map(|requests| requests.period_began).filter(|began| now < *began + PERIOD);

@@ -1,5 +1,9 @@
-//! Gets this node's tickets, and issues tickets to other nodes. A ticket is a place in the chain of nodes that pull
-//! from one repository: see [`Queue`].
+//! Gets this node's tickets, and issues tickets to other nodes.
+//!
+//! Nodes that pull from one repository at the same time form a *chain*, in which each node passes pieces of blobs on to
+//! the next. A *ticket* is a place in that chain. The member whose id is closest to the repository, its *keeper*,
+//! issues the tickets from a [`Queue`]. Without a ticket, a node finds its place by a *trial*, in which it asks all its
+//! neighbours for pieces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +18,18 @@ use parking_lot::Mutex;
 
 use super::seed;
 
-/// The minimum number of other members for tickets. With fewer, all are each other's neighbours anyway, and finding a
-/// place by trial costs as little as a ticket.
+/// Tickets are used only with at least this many other members. With fewer, all members are each other's neighbours
+/// anyway, and finding a place by trial costs as little as a ticket.
 const MEMBERS_MIN: usize = PREDECESSORS;
 
-/// How long a pull waits for its ticket from a keeper that answers probes. All nodes ask the keeper at the same time.
+/// How long a pull waits for its ticket from a keeper that answers probes. The keeper may be slow, because all nodes
+/// ask it at the same time.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// The maximum number of repositories whose queues are kept.
 const QUEUES_MAX: usize = 256;
 
-/// The queues of the repositories that are closest to this node.
+/// The queues of the repositories whose keeper is this node.
 pub struct Queues {
     peers: Arc<Peers>,
     by_repository: Lru<RepositoryName, Arc<Mutex<Queue<NodeId>>>>,
@@ -35,7 +40,7 @@ impl Queues {
         Self { peers, by_repository: Lru::new(QUEUES_MAX) }
     }
 
-    /// Answers the request of a member.
+    /// Answers a member's request for a ticket.
     pub fn answer(&self, node: NodeId, repository: &RepositoryName) -> Option<TicketAnswer> {
         let Ticket { queue, number, predecessors, is_late } = self.issue(node, repository)?;
         let predecessors = predecessors.iter().map(ToString::to_string).collect();
@@ -48,10 +53,12 @@ impl Queues {
         queue.lock().issue(self.peers.runtime.clock.monotonic(), node)
     }
 
-    /// The member of this zone that keeps the queue of a repository; `None` if its chains are formed by trials.
+    /// The member of this zone that keeps the queue of a repository; `None` if nodes find their places by trials
+    /// instead.
     pub(super) fn keeper(&self, repository: &RepositoryName) -> Option<NodeId> {
         let peers = &self.peers;
-        // A mirror needs no queue: its layers enter at any node, and go round a ring.
+        // A guest (a node that is not a member) takes no tickets. A mirrored repository needs no queue, because each of
+        // its layers may enter the swarm at a different node, and goes round a ring of nodes from there.
         if peers.guest.is_some() || peers.registry.is_mirrored_by_any(repository) {
             return None;
         }

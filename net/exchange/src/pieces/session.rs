@@ -1,4 +1,7 @@
 //! The exchange of a blob with one other member.
+//!
+//! Both members send pieces of the blob. A piece is sent as a `Begin` message and several blocks. The receiver confirms
+//! the piece with `Done`, or declines it with `Cancel`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
@@ -21,14 +24,19 @@ use super::shared::{Abilities, Command, Joined, SharedBlob};
 /// How long a member may pause in the middle of a piece.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// How long a member may take to confirm a piece after the last byte was written. Meanwhile, it is on its way.
+/// How long a member may take to confirm a piece after the last byte was written. The piece may still be in transit
+/// during that time.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(60);
 
-/// A member is excluded once it has sent this many more cancelled pieces than wanted ones: it ignores cancellations. Honest
-/// members send some, because a whole piece can be on its way before they learn that another member sends it.
+/// A member that ignores cancellations is excluded once its cancelled pieces outnumber its wanted pieces by more than
+/// this.
+///
+/// Honest members send some cancelled pieces too, because a whole piece can be on its way before they learn that
+/// another member sends it.
 const UNWANTED_PIECES_MAX: usize = 4;
 
-/// The bytes of a piece that are written at once, with the messages before them. TLS encrypts 64 KiB at a time.
+/// The maximum size of one write: a block of a piece, together with the messages before it. TLS encrypts 64 KiB at a
+/// time.
 const SENT_BYTES: usize = BLOCK_BYTES_MAX - HEADER_BYTES - Control::CHANNEL_BYTES;
 
 /// Another member that has agreed to an exchange.
@@ -51,7 +59,7 @@ struct Connection {
 #[derive(Default)]
 struct CurrentPiece {
     piece: Option<usize>,
-    /// Whether the other end does not want it.
+    /// Whether the other member has cancelled the piece.
     is_cancelled: bool,
 }
 
@@ -59,7 +67,7 @@ struct CurrentPiece {
 enum End {
     /// It was closed or lost.
     Closed(io::Error),
-    /// The other member sent a wrong piece, or too many that were cancelled.
+    /// The other member sent a wrong piece, or too many cancelled pieces.
     Misbehaved,
 }
 
@@ -176,6 +184,8 @@ impl Connection {
                         self.pieces.relayed.insert(self.blob.digest.clone(), now);
                         self.pieces.peers.received_from(&self.joined.node, length as u64);
                         self.blob.count_received(self.joined.node, length);
+                        // A node without a place in a chain (a line of nodes that pass pieces on) is on a trial to find
+                        // one. Update its place after each piece.
                         let is_in_trial = self.pieces.chain.lock().role() == Role::Unplaced;
                         if is_in_trial {
                             self.pieces.update_chain();
@@ -195,7 +205,7 @@ impl Connection {
                     if current.piece == Some(piece) {
                         current.is_cancelled = true;
                     } else {
-                        // All of it was written already.
+                        // The whole piece was written already, so treat the cancellation as its confirmation.
                         drop(current);
                         self.confirmed(piece);
                     }
@@ -212,6 +222,7 @@ impl Connection {
                     self.confirmed(piece);
                 }
                 Message::Role(role) => {
+                    // A role is the member's part in the chain. Adjust the role if the member was skipped for lagging.
                     let was_skipped = self.pieces.laggards.lock().was_skipped(self.now(), self.joined.node);
                     self.blob.on_role(&self.joined, if was_skipped { role.after_skip() } else { role })?;
                     self.send_if_wanted();
@@ -281,8 +292,8 @@ impl Connection {
         while let Ok(command) = commands.try_recv() {
             outbox.enqueue(command)?;
         }
-        // The status comes last: it is newer than the other messages, and the other member ignores that a piece is
-        // missing until it was confirmed or cancelled.
+        // Add the status last, because it is newer than the other messages. Also, the other member ignores a status
+        // that lists a piece as missing until that piece was confirmed or cancelled.
         if std::mem::take(&mut outbox.has_news) {
             self.blob.news(&self.joined).iter().for_each(|message| outbox.add(message));
         }
@@ -318,7 +329,7 @@ impl Connection {
             let block = unsent.split_to(unsent.len().min(SENT_BYTES - outbox.bytes.len()));
             outbox.bytes.extend_from_slice(&Message::block_header(block.len()));
             outbox.bytes.extend_from_slice(&block);
-            // A member that does not read must not keep a slot for uploads.
+            // Limit the wait, so that a member that does not read cannot keep an upload slot.
             self.within(STALL_MAX, output.write(&mut outbox.bytes)).await?;
             offset += block.len();
             self.blob.count_sent(self.joined.node, block.len());
@@ -334,9 +345,10 @@ struct Outbox {
     /// Encoded messages. They are written together, because each write costs a packet and a wake-up at the other end.
     bytes: Vec<u8>,
     pieces: VecDeque<usize>,
-    /// Whether the other member must learn something: see [`SharedBlob::news`].
+    /// Whether updates, such as a new status, are due for the other member: see [`SharedBlob::news`].
     has_news: bool,
-    /// Whether the other end may only send: it gets neither pieces nor lists from this node.
+    /// Whether the other end may only send: it gets neither pieces nor the lists of hash states that verify them from
+    /// this node.
     withholds: bool,
 }
 

@@ -1,5 +1,8 @@
 //! The state of the exchange of one blob: its pieces, the connections to other nodes, and the chain list. The chain
 //! list has the state of the blob's hash after each piece, so that each piece can be verified by itself.
+//!
+//! A *chain of nodes* is unrelated to the chain list. It is a line of nodes in which each node passes pieces on to the
+//! next, and a node's *role* is its part in that line.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -33,8 +36,11 @@ pub(super) enum Abilities {
     Basic,
     /// The member understands which pieces it is asked for.
     Asks,
-    /// The member uses a link. It always says which pieces it asks for, and gets none before that. Requests spare an
-    /// original source of the blob, but not a relay.
+    /// The member uses a link, one connection for all blobs. It always says which pieces it asks for, and gets no piece
+    /// before it has asked.
+    ///
+    /// A relay is a member that has just received the blob itself. This node avoids asking an original source of the
+    /// blob for pieces, but asks a relay freely.
     Link { is_relay: bool, knows_chains: bool },
 }
 
@@ -52,7 +58,7 @@ pub(crate) struct SharedBlob {
     pub(super) repository: RepositoryName,
     content: PieceStorage,
     state: Mutex<State>,
-    /// The number of bytes that arrived from other nodes, also of unfinished pieces.
+    /// The number of bytes that arrived from other nodes, including the bytes of unfinished pieces.
     arrived: Arc<AtomicU64>,
     /// The number of downloads that need the blob.
     downloads: AtomicUsize,
@@ -87,8 +93,9 @@ struct State {
     opening: BTreeSet<NodeId>,
     /// Nodes that sent wrong pieces.
     banned: BTreeSet<NodeId>,
-    /// Bytes that each node has sent here, and that were sent to it.
+    /// The number of bytes received from each node.
     received: BTreeMap<NodeId, u64>,
+    /// The number of bytes sent to each node.
     sent: BTreeMap<NodeId, u64>,
 }
 
@@ -101,7 +108,7 @@ struct Session {
     /// The node that opened the connection.
     initiator: NodeId,
     abilities: Abilities,
-    /// This node's role in the chain, as last sent to the other node.
+    /// This node's role in the chain of nodes, as last sent to the other node.
     sent_role: Role,
     /// How many states of the chain list were sent to the node.
     sent_states: usize,
@@ -120,7 +127,7 @@ impl Session {
     }
 }
 
-/// A connection that takes part in the exchange, until another one with the same node replaces it.
+/// A connection that takes part in the exchange, until another connection with the same node replaces it.
 pub(super) struct Joined {
     pub(super) node: NodeId,
     pub(super) commands: mpsc::Sender<Command>,
@@ -130,7 +137,7 @@ pub(super) struct Joined {
 #[derive(Debug)]
 pub(super) enum Command {
     Tell(Message),
-    /// What the node must learn by now: see [`SharedBlob::news`].
+    /// The updates that are due for the node: see [`SharedBlob::news`].
     News,
     /// A piece.
     Send(usize),
@@ -211,7 +218,7 @@ impl SharedBlob {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Changes are single steps, or affect only one neighbour.
+        // The state stays usable after a panic, because each change is a single step or affects only one neighbour.
         self.state.lock()
     }
 
@@ -401,7 +408,7 @@ impl SharedBlob {
         };
         let replaced = state.sessions.insert(node, session);
         if let Some(replaced) = &replaced {
-            // It may have ended already.
+            // Ignore a failure, because the connection may have ended already.
             let _ = replaced.commands.try_send(Command::Close);
         }
         Some((Joined { node, commands }, received, replaced.map_or(0, |replaced| replaced.unwritten)))
@@ -438,7 +445,7 @@ impl SharedBlob {
     /// Closes all connections.
     pub(super) fn close(&self) {
         for session in self.state().sessions.values() {
-            // It may have ended already.
+            // Ignore a failure, because the connection may have ended already.
             let _ = session.commands.try_send(Command::Close);
         }
     }
@@ -447,7 +454,8 @@ impl SharedBlob {
     pub(super) fn on_status(&self, joined: &Joined, status: Status) -> io::Result<()> {
         let mut state = self.state_for(joined)?;
         let node = joined.node;
-        // A receiver of an earlier release takes bandwidth from every link of a chain, which is then slower than requests.
+        // Record that a receiver of an earlier release joins no chain of nodes. Such a receiver takes bandwidth from
+        // every node of a chain, which makes the chain slower than requesting pieces.
         let is_older = state.sessions.get(&node).is_some_and(|session| !session.abilities.knows_chains());
         if is_older && !status.lacks.is_empty() {
             state.exchange.on_role(node, Role::NoChain);
@@ -491,7 +499,7 @@ impl SharedBlob {
         messages
     }
 
-    /// Records the role of another node in the chain.
+    /// Records the role of another node in the chain of nodes.
     pub(super) fn on_role(&self, joined: &Joined, role: Role) -> io::Result<()> {
         let mut state = self.state_for(joined)?;
         state.exchange.on_role(joined.node, role);
@@ -513,13 +521,14 @@ impl SharedBlob {
         self.state().exchange.survey(piece_bytes(self.size), survey);
     }
 
-    /// Records which pieces another node asks this one for. Without a status before, all pieces may be sent.
+    /// Records which pieces another node asks this node for. If that node has not sent a status yet, the request has no
+    /// effect, and any piece may be sent.
     pub(super) fn on_request(&self, joined: &Joined, pieces: PieceSet) -> io::Result<()> {
         self.state_for(joined)?.exchange.on_request(joined.node, pieces);
         Ok(())
     }
 
-    /// Asks all other nodes for all missing pieces, because some do not send what they are asked for.
+    /// Asks all other nodes for all missing pieces, because some nodes do not send what they are asked for.
     pub(super) fn ask_all(&self) {
         let mut state = self.state();
         state.exchange.ask_all();
@@ -558,8 +567,8 @@ impl SharedBlob {
             let unchanged = if best.starts_with(current) { current.len() } else { 0 };
             state.was_list_replaced |= unchanged < current.len();
             state.list = Arc::new(ChainList::partial(self.size, best));
-            // Broadcast only a first or replaced list; an extension goes with the next piece. Otherwise every node
-            // would tell every other node of each new state.
+            // Broadcast only a first or replaced list; states that only extend the list are sent with the next piece.
+            // Otherwise every node would tell every other node of each new state.
             if unchanged == 0 {
                 state.sessions.values_mut().for_each(|session| session.sent_states = 0);
                 state.broadcast_list();
@@ -653,7 +662,7 @@ impl SharedBlob {
 
     /// Notes that a piece was not received, so that it is missing again.
     pub(super) fn failed(&self, joined: &Joined, piece: usize) {
-        // The replacement of a connection has already given up its pieces.
+        // Skip a replaced connection, because its pieces were marked as missing when it was replaced.
         if let Ok(mut state) = self.state_for(joined) {
             state.exchange.failed(piece);
             state.announce_news();
@@ -673,7 +682,7 @@ impl SharedBlob {
             self.failed(joined, piece);
             return Ok(true);
         };
-        // The job keeps the exchange alive, so that no later one opens the file before it is written.
+        // The job keeps the exchange alive, so that no later exchange opens the file before the piece is written.
         let blob = self.clone();
         let store = move || match &blob.content {
             PieceStorage::Partial(file) if list.accepts(&blob.digest, piece, &bytes) => {
@@ -726,8 +735,8 @@ impl SharedBlob {
         (first_missing as u64 * piece_bytes(self.size)).min(self.size)
     }
 
-    /// The complete file, if one list accepted all pieces and nothing else changed it. That proves its digest. Only the first
-    /// caller gets it.
+    /// The complete file, if one list accepted all pieces and no other program changed the file. These conditions prove
+    /// the file's digest. Only the first caller gets the file.
     pub(super) fn whole(&self) -> Option<VerifiedFile> {
         let PieceStorage::Partial(file) = &self.content else { return None };
         if !self.is_complete() {

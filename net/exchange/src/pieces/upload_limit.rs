@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The burst that may be sent after a pause, as a time at the full rate.
 const BURST: Duration = Duration::from_millis(50);
 
-/// Bytes that one connection sends before another one may.
+/// The maximum number of bytes that one connection sends in its turn, before other connections may send.
 const TURN_BYTES: usize = 16 << 10;
 
 /// The limit that all connections of a node share.
@@ -35,7 +35,8 @@ impl UploadLimit {
         Box::new(LimitedStream { stream, limit: self.clone(), wait: None })
     }
 
-    /// The number of bytes that may be sent now, `wanted` at most; otherwise, how long to wait.
+    /// Reserves up to `wanted` bytes for sending now, and returns their number. If the limit is reached, the error says
+    /// how long to wait.
     fn take(&self, wanted: usize) -> Result<usize, Duration> {
         let now = self.clock.monotonic();
         let mut sent_until = self.sent_until.lock();
@@ -48,12 +49,13 @@ impl UploadLimit {
         Ok(bytes)
     }
 
-    /// Takes back bytes that the connection did not accept.
+    /// Cancels the reservation of bytes that the connection did not accept.
     fn give_back(&self, bytes: usize) {
         let mut sent_until = self.sent_until.lock();
         *sent_until = sent_until.saturating_sub(self.time_of(bytes));
     }
 
+    /// The time that sending this many bytes takes at the limit's rate.
     fn time_of(&self, bytes: usize) -> Duration {
         Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second)
     }
@@ -62,6 +64,7 @@ impl UploadLimit {
 struct LimitedStream {
     stream: PeerStream,
     limit: Arc<UploadLimit>,
+    /// The timer that must expire before the next write.
     wait: Option<BoxFuture<'static, ()>>,
 }
 

@@ -1,5 +1,9 @@
 //! Registers this node's claims in the directories of other members. A claim says what the node has of a repository,
 //! such as a replica or a cached copy.
+//!
+//! A repository's *directory* lists these claims, and is kept by the members closest to the repository's key. A *name*
+//! is a tag or the digest of a manifest. An *engine* is a container engine on this machine, whose images the node
+//! offers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -20,8 +24,9 @@ use crate::compat;
 use crate::sessions::Sessions;
 use crate::wire::position;
 
-/// How often the node checks for membership changes, and how often it rechecks all its claims.
+/// How often the node checks for membership changes.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// How often the node rechecks all its claims, and removes expired entries from its own directory.
 const LIST_EVERY: Duration = Duration::from_secs(10);
 
 /// The time after which a claim is repeated: a third of its validity.
@@ -43,8 +48,9 @@ const PAGE: usize = 1_000;
 /// The number of repositories for which the result of that search is remembered.
 const AUTHORED_MAX: usize = 100_000;
 
-/// The limits of the time between two probes of an idle replica holder, which is `swarm.absent_after` / 2.
+/// An idle replica holder is probed every `swarm.absent_after` / 2. This is the lower limit of that interval.
 const PROBED_EVERY_MIN: Duration = Duration::from_secs(10);
+/// The upper limit of that interval.
 const PROBED_EVERY_MAX: Duration = Duration::from_secs(300);
 
 /// The claims of this node.
@@ -63,7 +69,8 @@ struct Registration {
     claim: Claim,
     at: Duration,
     key: Position,
-    /// The distance of the farthest member that was told.
+    /// The distance from `key` to the farthest member that was told. If a member within this distance changes, the
+    /// claim is registered again.
     horizon: u64,
 }
 
@@ -119,7 +126,8 @@ impl Locator {
         if has_images && role.has_parts {
             return Some(Claim::Part);
         }
-        // Without replication, claim a replica: any holder may have taken over from a member that has left.
+        // If the swarm keeps only one copy, claim a replica, because any member with images may have taken over from a
+        // member that has left.
         let is_unreplicated = self.peers.sharing.settings.copies == 1 && !self.peers.is_cache();
         let of_images = if is_unreplicated { Claim::Replica } else { Claim::Copy };
         of_engine.max(has_images.then_some(of_images))
@@ -128,13 +136,14 @@ impl Locator {
     /// Whether a client has changed a repository on this node.
     pub fn is_author(&self, repository: &RepositoryName) -> bool {
         self.claims.authored.get(repository).unwrap_or_else(|| {
+            // Assume a change if the search fails.
             let found = self.has_own_changes(repository).unwrap_or(true);
             self.claims.authored.get_or_insert_with(repository, 0, || found)
         })
     }
 
-    /// Whether this node keeps a repository as a replica holder or as its writer. Having only pulled from it or deleted
-    /// in it does not count.
+    /// Whether this node keeps a repository as a replica holder or as its writer. A node that has only pulled from the
+    /// repository, or only deleted from it, keeps no replica.
     pub fn has_replica(&self, repository: &RepositoryName) -> bool {
         match self.claim(repository) {
             Some(Claim::Replica) => self.replicas.role_in(repository).is_holder,
@@ -145,7 +154,8 @@ impl Locator {
         }
     }
 
-    /// See [`dockless_registry::Names::may_prune`].
+    /// Whether this node may delete an unused manifest for the whole swarm. `pusher` is the node that received the
+    /// manifest's push. See [`dockless_registry::Names::may_prune`].
     pub fn may_prune(&self, repository: &RepositoryName, pusher: Option<NodeId>) -> bool {
         let is_unreplicated = self.peers.sharing.settings.copies == 1 && !self.peers.is_cache();
         if self.replicas.role_in(repository).is_holder {
@@ -160,6 +170,7 @@ impl Locator {
         }
     }
 
+    /// The current id of this node, and the ids of its retired keys.
     fn own_ids(&self) -> Vec<NodeId> {
         self.peers.retired_keys.iter().map(|key| key.id()).chain([self.peers.discovery.id()]).collect()
     }
@@ -205,7 +216,7 @@ impl Locator {
         Ok(true)
     }
 
-    /// Records that a lookup has told the directory a claim.
+    /// Records that a lookup has registered a claim in the directory. `None` means that the claim was withdrawn.
     pub(super) fn note_registration(
         &self,
         repository: &RepositoryName,
@@ -218,6 +229,7 @@ impl Locator {
         let mut registered = self.claims.registered.lock();
         match claim {
             Some(claim) => {
+                // With a horizon of 0, a surplus cached copy is not registered again when members change.
                 let horizon = if has_enough_caches && claim == Claim::Copy {
                     0
                 } else {
@@ -326,7 +338,8 @@ impl Locator {
         }
     }
 
-    /// Clears the silent mark of members that get no heartbeats, because no heartbeat reply would clear it.
+    /// Clears the "silent" (not answering) mark of members that get no heartbeats, because no heartbeat reply would
+    /// clear the mark.
     fn forget_silence(&self) {
         for node in self.peers.statuses.silent() {
             let member = self.peers.member(&node);
@@ -336,8 +349,8 @@ impl Locator {
         }
     }
 
-    /// Keeps the members on which this node relies in the routing table, and has those probed whose loss it must
-    /// notice.
+    /// Keeps the members that this node relies on in the routing table. Also requests regular probes of the members
+    /// whose loss this node must notice.
     fn watch_replica_holders(&self, neighbours: &[Neighbour]) {
         let every = (self.peers.sharing.settings.absent_after / 2).clamp(PROBED_EVERY_MIN, PROBED_EVERY_MAX);
         let mut watched: HashMap<NodeId, Option<Duration>> = self
