@@ -21,14 +21,14 @@ pub struct Request {
 /// The response to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Response {
-    /// JSON, or a part of a layer.
+    /// A complete body. It is JSON, except in responses that carry a part of a layer.
     Json(StatusCode, Vec<u8>),
-    /// The content of this blob in the repository.
+    /// Tells the server to send this blob of this repository as the body.
     Blob(RepositoryName, Digest),
 }
 
 impl Response {
-    /// Status 200 with a value.
+    /// A response with status 200, and `value` as its JSON body.
     pub fn json(value: &impl Serialize) -> Self {
         match serde_json::to_vec(value) {
             Ok(body) => Self::Json(StatusCode::OK, body),
@@ -41,7 +41,7 @@ impl Response {
         Self::Json(status, ErrorBody::one(ErrorCode::Denied, message).to_json())
     }
 
-    /// The answer for what is absent or forbidden.
+    /// A 404 response, used both for content that is absent and for content that is forbidden.
     pub fn unknown() -> Self {
         Self::refusal(StatusCode::NOT_FOUND, "not found")
     }

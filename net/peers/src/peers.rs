@@ -1,4 +1,6 @@
 //! This node among the members of its swarm: its identity, its connections and what it knows of each member.
+//!
+//! A *storage member* keeps replicas, and a *cache* does not. A *guest* pulls through a swarm without being a member.
 
 mod brought;
 pub(crate) mod changes;
@@ -48,17 +50,18 @@ pub(crate) use self::status::NodeStatuses;
 /// Bytes that were received from other members, by the member's name.
 pub type Received = Family<[(&'static str, String); 1], Counter>;
 
-/// What all parts of a member share. The state that changes is private to [`Departures`], [`Clocks`],
-/// [`NodeStatuses`] and [`Liveness`].
+/// The state that all components of a member share. Mutable state is encapsulated in fields such as [`Departures`],
+/// [`Clocks`], [`NodeStatuses`] and [`Liveness`].
 pub struct Peers {
     pub runtime: Runtime,
     pub key: NodeKey,
     /// The keys that this node had before.
     pub retired_keys: Vec<NodeKey>,
+    /// The Kademlia key of this node's id.
     pub position: Position,
     /// When the node began to look for members; `None` if it has just created the swarm.
     pub joined_at: Option<Duration>,
-    /// Requested when the node leaves or reconnects.
+    /// Signalled when the node leaves or reconnects.
     pub stopping: Shutdown,
     pub discovery: Discovery,
     pub client: MemberClient,
@@ -66,13 +69,18 @@ pub struct Peers {
     /// Set if this node is a guest. All nodes that it is connected to are then guests too.
     pub guest: Option<Arc<Guest>>,
     pub registry: InternalRegistry,
+    /// Merges the changes of other members, except those that break a rule for immutable tags.
     pub tags: Arc<TagGuard>,
+    /// The lists of repositories or tags that may be incomplete.
     pub gaps: ListGaps,
+    /// Deleted manifests that tags still point to.
     pub dangling: DanglingTags,
-    /// Engines of this machine whose images other members may pull, and the registry beside this node.
+    /// The sources whose images other members may pull: this machine's container engines, and another registry that
+    /// runs beside this node.
     pub engines: Vec<Arc<dyn Source>>,
     pub departures: Departures,
     pub clocks: Clocks,
+    /// The state for correcting timestamps that lie in the future.
     pub stamps: Stamps,
     pub join: Arc<JoinState>,
     pub statuses: NodeStatuses,
@@ -116,7 +124,8 @@ impl Peers {
         self.discovery.member_or_introduced(node)
     }
 
-    /// The reachable members: connected ones before idle ones, and the nearest first.
+    /// The reachable members: those in this node's zone first. Connected members precede idle ones, whose unused
+    /// connection was closed.
     pub fn connected(&self) -> Vec<Member> {
         let mut members = self.discovery.select(|member| member.is_reachable().then(|| member.clone()));
         self.sort_by_nearness(&mut members);
@@ -130,7 +139,7 @@ impl Peers {
         });
     }
 
-    /// Whether a member is in the zone of this node. All are, if this node has none.
+    /// Whether a member is in the zone of this node. If this node has no zone, all members count as near.
     pub fn is_near(&self, member: &Member) -> bool {
         let own_zone = &self.sharing.settings.zone;
         own_zone.is_empty() || member.zone == *own_zone
@@ -141,7 +150,7 @@ impl Peers {
         self.discovery.select(|member| (member.is_reachable() && !member.is_cache).then_some(())).len()
     }
 
-    /// The number of storage members, including this node and those that are lost and not forgotten.
+    /// The number of storage members, including this node and unreachable members that are still remembered.
     pub fn known_storage_members(&self) -> usize {
         self.discovery.select(|member| (!member.is_cache).then_some(())).len() + usize::from(!self.is_cache())
     }

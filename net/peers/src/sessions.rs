@@ -1,4 +1,4 @@
-//! Detects storage members that have joined, left or restarted.
+//! Detects storage members (members that keep replicas) that have joined, left or restarted.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +6,15 @@ use dockless_meta::NodeId;
 use dockless_overlay::Position;
 use dockless_transport::Member;
 
-/// The storage members as they were when a task last looked.
+/// The storage members as they were at the last call of `changed`.
 #[derive(Default)]
 pub struct Sessions(BTreeMap<NodeId, MemberState>);
 
-/// The facts about a member whose change is reported.
+/// The facts that are compared. A member is reported if one of them changes.
 #[derive(PartialEq, Eq)]
 struct MemberState {
     position: Position,
+    /// When the member last restarted or returned, in milliseconds since 1970.
     session_ms: u64,
     is_reachable: bool,
     protocol: u32,

@@ -21,7 +21,7 @@ pub enum Private {
 /// What a node does for the swarm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// The node keeps replicas and a directory.
+    /// The node keeps replicas, and a part of the index in which members look up repositories.
     #[default]
     Storage,
     /// The node only pulls content and passes it on, so it can come and go without moving data.
@@ -47,8 +47,8 @@ pub struct Settings {
     pub zone: String,
     /// The number of nodes that keep each pushed repository.
     pub copies: usize,
-    /// The number of nodes that must have the content before a push is acknowledged. `None`: one, but a push waits
-    /// some seconds for a second copy.
+    /// The number of nodes that must have the content before a push is acknowledged. With `None`, one node is enough,
+    /// but a push waits a few seconds for a second copy.
     pub acknowledge: Option<usize>,
     /// The time after which a disconnected member is replaced as a replica holder.
     pub absent_after: Duration,
@@ -60,23 +60,24 @@ pub struct Settings {
     pub share: Vec<Pattern>,
     /// Who may read private repositories.
     pub private: Private,
-    /// How many bytes per second the node sends to other members at most.
+    /// The maximum number of bytes per second that the node sends to other members.
     pub upload_limit: Option<u64>,
-    /// Id prefixes of members without access control whose tag changes this node accepts even if it has access control.
+    /// Id prefixes of trusted members that have no access control. This node accepts their tag changes even if it has
+    /// access control itself.
     pub writers: Vec<String>,
-    /// Whether the node is an agent, which never shares accounts.
+    /// Whether the node is an agent: a cache in front of other registries. An agent never shares accounts.
     pub is_agent: bool,
     /// Whether the operator has chosen the key that signs tokens.
     pub has_token_key: bool,
 }
 
 impl Settings {
-    /// The number of copies without which a change fails.
+    /// The minimum number of copies that a change needs to succeed.
     pub fn required_copies(&self) -> usize {
         self.acknowledge.unwrap_or(1)
     }
 
-    /// Whether the changes of a node count although it needs no logins.
+    /// Whether a node is listed in `writers`, so that its changes are accepted although it has no access control.
     pub fn is_writer(&self, node: &NodeId) -> bool {
         let id = node.to_string();
         self.writers.iter().any(|writer| id.starts_with(writer.as_str()))

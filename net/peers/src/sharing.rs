@@ -9,10 +9,10 @@ use dockless_transport::Member;
 
 use crate::settings::{Private, Settings};
 
-/// The number of repositories that are read from the ledger at once.
+/// The number of repositories that are read from the metadata store at once.
 const PAGE: usize = 1_000;
 
-/// The maximum number of repositories that are checked for a shared one with a blob.
+/// The maximum number of repositories that are examined when looking for a shared repository that contains a digest.
 const REPOSITORIES_MAX: usize = 1_000;
 
 /// This node's rules for sharing with other members.
@@ -21,7 +21,7 @@ pub struct Sharing {
     pub settings: Arc<Settings>,
     pub access: Arc<Access>,
     pub registry: Registry,
-    /// Whether this node has the accounts of its swarm.
+    /// Whether this node uses the user accounts that the members of its swarm share.
     pub shares_accounts: bool,
 }
 
@@ -31,8 +31,8 @@ impl Sharing {
         self.access.required()
     }
 
-    /// Whether a member may read a repository of this node. Public repositories are shared with all members, private
-    /// ones with those that have the same accounts, or as the settings say.
+    /// Whether a member may read a repository of this node. Public repositories are shared with all members, and
+    /// private ones by default only with members that have the same accounts.
     pub fn may_read(&self, member: Option<&Member>, repository: &RepositoryName) -> bool {
         let name = repository.as_str();
         if !self.is_offered(repository) {
@@ -65,8 +65,8 @@ impl Sharing {
             || (self.settings.private == Private::Shared && self.shares_accounts && self.has_accounts())
     }
 
-    /// Whether a member's view of a repository is ignored. A member with other accounts may have a different user with
-    /// the name of the repository's owner.
+    /// Whether a member's view of a repository is ignored. On a member with other accounts, the name of the
+    /// repository's owner may belong to a different user.
     pub fn excludes(&self, member: &Member, repository: &RepositoryName) -> bool {
         !member.shares_accounts
             && !self.settings.is_writer(&member.node)
@@ -81,19 +81,21 @@ impl Sharing {
                 || self.is_for_same_accounts(repository))
     }
 
-    /// Whether a repository stays on this node only because it needs a login, and not by `swarm.share`.
+    /// Whether a repository stays on this node only because it needs a login, and not because `swarm.share` leaves it
+    /// out.
     pub fn is_withheld_as_private(&self, repository: &RepositoryName) -> bool {
         self.is_offered(repository) && !self.is_shared(repository)
     }
 
-    /// Whether this node accepts a change of a tag. A node with access control accepts only changes of nodes with
-    /// access control, and of configured writers. Otherwise anybody could overwrite its protected tags through an open
-    /// node.
+    /// Whether this node accepts a change of a tag.
+    ///
+    /// A node with access control accepts only changes of nodes with access control, and of configured writers.
+    /// Otherwise anybody could overwrite its protected tags through a node without access control.
     pub(crate) fn accepts(&self, change: &NameChange) -> bool {
         !self.has_accounts() || change.accounts || self.settings.is_writer(&change.stamp.node)
     }
 
-    /// Whether content without a known digest may come from a member.
+    /// Whether a member is trusted for answers that no digest can verify, such as the target of a tag.
     pub fn trusts_names_of(&self, member: &Member) -> bool {
         !self.has_accounts() || member.accounts || self.settings.is_writer(&member.node)
     }
@@ -117,7 +119,7 @@ impl Sharing {
         self.repositories_here(|name| !self.is_shared(name) && !self.registry.is_mirrored(name))
     }
 
-    /// The repositories that are no cache of an upstream registry.
+    /// The repositories that are not a cache of an upstream registry.
     pub fn pushed_here(&self) -> Result<Vec<RepositoryName>, Error> {
         self.repositories_here(|name| !self.registry.is_mirrored(name))
     }

@@ -1,4 +1,7 @@
-//! Files of a member: its key, the secret of its swarm, and the other members.
+//! The state files of a swarm member: its key, the token with the secret of its swarm, and the list of other members.
+//!
+//! A *rotation* replaces the secret. For a limited time, members that missed it can exchange the old secret for the new
+//! one.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -13,10 +16,10 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The maximum size of a file. A thousand members take some 300 KiB.
+/// The maximum size of a file. A thousand members take about 300 KiB.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// The number of replaced secrets and keys that are remembered: those of twenty years with one rotation a week.
+/// The number of replaced secrets and keys that are remembered: enough for twenty years with one rotation a week.
 const REPLACED_MAX: usize = 1_000;
 
 /// The number of replaced secrets with which members can still get the current one.
@@ -91,6 +94,7 @@ impl State {
     pub async fn replace_key(&self) -> io::Result<NodeKey> {
         let mut seeds = self.read("node.key").await?.unwrap_or_default();
         seeds.extend(self.read("retired.keys").await?.unwrap_or_default());
+        // The file is a sequence of 32-byte seeds, the newest first.
         seeds.truncate(REPLACED_MAX * 32);
         self.write("retired.keys", seeds).await?;
         self.new_key().await
@@ -109,7 +113,7 @@ impl State {
         Ok(NodeKey::from_seed(seed))
     }
 
-    /// The swarm that this node has joined, if any.
+    /// The token of the swarm that this node has joined, if any.
     pub async fn token(&self) -> io::Result<Option<Token>> {
         let Some(bytes) = self.read("token").await? else { return Ok(None) };
         let token = String::from_utf8_lossy(&bytes).parse();
@@ -132,11 +136,12 @@ impl State {
         replaced.insert(0, former);
         replaced.truncate(REPLACED_MAX);
         self.save("replaced", &replaced).await?;
-        // Releases of protocol 1 only read this file.
+        // Also save the latest entry by itself, because releases of protocol 1 read only the file `former`.
         self.save("former", &replaced[0]).await
     }
 
-    /// All replaced secrets, the latest first. A damaged list is an error, because an old secret could return without it.
+    /// All replaced secrets, the latest first. A damaged list is an error, because without the list an old secret could
+    /// be accepted again.
     async fn replaced(&self) -> io::Result<Vec<FormerToken>> {
         let mut replaced: Vec<FormerToken> = match self.read("replaced").await? {
             Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
@@ -181,7 +186,8 @@ impl State {
         Ok(former.filter(|former| former.secret != successor.secret).collect())
     }
 
-    /// Stops exchanging replaced secrets for the current one, which may be that of another swarm.
+    /// Stops exchanging replaced secrets for the current one, because the current secret may now belong to another
+    /// swarm.
     pub async fn expire_former(&self) -> io::Result<()> {
         let mut replaced = self.replaced().await?;
         for former in &mut replaced {
@@ -201,7 +207,8 @@ impl State {
         self.write(name, serde_json::to_vec(value)?).await
     }
 
-    /// Deletes the secret of the swarm, but not the key of the node or the list of replaced secrets.
+    /// Deletes the secret and the other state of the swarm, but not the key of the node or the list of replaced
+    /// secrets.
     pub async fn forget(&self) -> io::Result<()> {
         self.expire_former().await?;
         for name in ["token", "members", "former", "departed", "spread", "builds"] {
@@ -227,7 +234,8 @@ impl State {
         self.runtime.blocking("remove the state of a swarm", remove).await.map_err(io::Error::other)?
     }
 
-    /// Whether this node is a cache and has never been a storage member of its swarm, so that it has no replicas.
+    /// Whether this node has had the cache role ever since it joined its swarm, so that it has no replicas. Stores the
+    /// result for the next start.
     pub async fn is_pure_cache(&self, is_cache: bool) -> io::Result<bool> {
         let was_pure: bool = self.load("pure_cache").await;
         let is_pure = is_cache && (was_pure || self.read("members").await?.is_none());

@@ -1,4 +1,9 @@
 //! The JSON that members exchange, and the keys of repositories.
+//!
+//! A *name* is a tag or the digest of a manifest. A *lookup* finds a repository in the *directories*, the distributed
+//! index that the storage members keep. A directory lists the *holders*, which have some of the repository, each with a
+//! *claim* that says what it has. A member is *lost* if it is unreachable without having left. A large repository is
+//! *spread*: its blobs are divided into parts that different members store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,7 +16,7 @@ use dockless_registry::Attestation;
 use dockless_transport::{Contact, Member, position_of};
 use serde::{Deserialize, Serialize};
 
-/// Blobs from this size on are exchanged in pieces. For smaller blobs, the messages to all neighbours would be a
+/// Blobs of at least this size are exchanged in pieces. For smaller blobs, the messages to all neighbours would be a
 /// notable part of the traffic.
 pub const EXCHANGED_BYTES_MIN: u64 = (64 << 10) + 1;
 
@@ -35,7 +40,7 @@ pub struct Changes {
     pub now_ms: u64,
     /// The latest change of each name.
     pub changes: Vec<Change>,
-    /// The position for `since`, with which a later request gets only what has changed. Earlier releases have none.
+    /// A later request can pass this value as `since`, to get only newer changes. Earlier releases have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<u64>,
     /// The value of `after` for the next page.
@@ -70,14 +75,15 @@ pub struct LookupAnswer {
     pub(crate) closer: Vec<Hint>,
     /// The replica holders that the responding member has lost.
     pub(crate) away: Vec<String>,
-    /// The member that last announced a change of the first name.
+    /// The member that last announced a change of the first requested name.
     pub announced_by: Option<String>,
     /// The member that last announced a change of the tag to the responding member, and when, in milliseconds
     /// since 1970. Earlier releases send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub announcement: Option<(Hint, u64)>,
+    /// For a change, whether leases may be running. Otherwise, whether the responding member grants a lease.
     pub(crate) is_hot: bool,
-    /// The remaining lease: how much longer the member's changes of the name count as current.
+    /// The remaining lease: how much longer the member's answer for the name counts as current.
     pub lease_ms: Option<u64>,
 }
 
@@ -90,7 +96,7 @@ pub struct NodeStatus {
     pub(crate) is_established: bool,
     /// Whether the directories know everything that the node has, so that it is asked only if they list it.
     pub is_registered: bool,
-    /// Whether it offers images of engines, which appear without notice.
+    /// Whether it offers images of container engines. Such images can appear without the directories knowing.
     pub(crate) has_engines: bool,
     /// Whether it is short of space.
     pub is_crowded: bool,
@@ -124,12 +130,13 @@ impl Hint {
     }
 }
 
-/// An element of the body of `POST /peer/v1/directory`.
+/// A claim that one directory hands over to another. The body of `POST /peer/v1/directory` is a list of these.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedClaim {
     pub(crate) repository: RepositoryName,
     pub(crate) holder: String,
     pub(crate) claim: Claim,
+    /// How much longer the claim is valid.
     pub(crate) left_ms: u64,
 }
 
@@ -143,9 +150,10 @@ pub struct Change {
     pub target: Option<Digest>,
     pub(crate) time_ms: u64,
     pub(crate) node: String,
+    /// Whether the node that made the change has access control.
     pub(crate) accounts: bool,
     pub(crate) signature: String,
-    /// Added by the sender, and not signed. Earlier releases have none.
+    /// Extra information about an immutable tag. The sender adds it, and it is not signed. Earlier releases have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) immutable: Option<Attestation>,
 }
@@ -226,8 +234,8 @@ pub struct Offer {
     pub now_ms: u64,
     pub changes: Vec<Change>,
     pub manifests: Vec<OfferedManifest>,
-    /// The deleted tags among the changes, each with the image that has gone with it. The receiver may have copied that
-    /// image, and never seen the tag.
+    /// The deleted tags among the changes, each with the image that was removed along with the tag. The receiver may
+    /// have copied that image without ever seeing the tag.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<(Tag, Digest)>,
     /// For a repository whose blobs are spread over many members, the parts whose blobs the receiver stores.
@@ -244,7 +252,7 @@ pub struct OfferedManifest {
     pub expires_in_ms: Option<u64>,
 }
 
-/// The response to an [`Offer`] whose changes are durable.
+/// The response to an [`Offer`], sent once the receiver has stored the changes durably.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Receipt {
     /// The offered manifests and targets of tags that the receiver holds durably.
@@ -258,7 +266,8 @@ pub struct Receipt {
     pub is_spread: bool,
 }
 
-/// The body of `POST /peer/v1/summary`. The response lists the buckets that are equal on the receiver, or is 202.
+/// The body of `POST /peer/v1/summary`. The names of the repository are divided into buckets. The response lists the
+/// buckets that are equal on the receiver, or has status 202.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Summary {
     pub repository: RepositoryName,
@@ -276,7 +285,7 @@ pub struct Heartbeat {
     pub instance: u64,
     /// The last [`HeartbeatReply::sequence`] that the sender got from the receiver.
     pub echo: u64,
-    /// The checksum of the departures that the sender knows.
+    /// A checksum of the sender's list of members that have left.
     pub departed: u64,
     /// The checksum of the shared accounts and settings, if the sender has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -290,7 +299,7 @@ pub struct HeartbeatReply {
     pub sequence: u64,
     /// Whether another running node had the key of the sender first.
     pub is_clone: bool,
-    /// When members left, by id; empty if the checksums are equal.
+    /// When members left, by id; empty if both nodes have the same checksum of departures.
     pub departed: BTreeMap<String, u64>,
     /// What the responding node says about itself.
     #[serde(default, rename = "standing")]
@@ -321,13 +330,14 @@ pub struct FetchRequest {
     pub digest: Digest,
 }
 
-/// The body of `POST /peer/v1/ticket`: asks for the last place in the chain of nodes that pull from a repository.
+/// The body of `POST /peer/v1/ticket`: asks for the last place in the chain, a line of nodes that pull from a
+/// repository and pass its pieces on.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TicketRequest {
     pub repository: RepositoryName,
 }
 
-/// The response to a `TicketRequest`: a ticket of `net/pieces`.
+/// The response to a `TicketRequest`: a place in the chain. The fields are those of `Ticket` in `net/pieces`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TicketAnswer {
     pub queue: u32,
@@ -348,7 +358,7 @@ pub struct Rotation {
     pub gossip: Option<Gossip>,
 }
 
-/// The state of a [`Rotation`] on its way.
+/// The state that travels with a [`Rotation`] as members pass it on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Gossip {
     /// The time since the secret was replaced.
@@ -357,10 +367,11 @@ pub struct Gossip {
     pub without: Vec<String>,
     /// Members that need not be told again.
     pub told: Vec<String>,
-    /// Whether the first sender shares the accounts, and so replaces the keys for tokens if it shuts members out.
+    /// Whether the member that began the rotation shares the accounts. If so, it also replaces the keys that sign login
+    /// tokens when it shuts members out.
     #[serde(default)]
     pub replaces_keys: bool,
-    /// The fingerprint of the replaced secret. Earlier releases send none, nor a generation.
+    /// A hash that identifies the replaced secret. Earlier releases send neither this field nor `generation`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<String>,
     /// What the sender knows about the new secret.

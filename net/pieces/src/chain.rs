@@ -1,19 +1,23 @@
 //! Decides whether a node takes part in the chain of a rollout (many nodes pulling one image at once), and at which
 //! place.
 //!
-//! In a chain, each node gets all pieces from the one before it. No piece is requested, and no two senders share a link, so
-//! all links stay full. But the chain is only as fast as its slowest link, so a slow node moves to the end. A node that lags
-//! is skipped by the next one, and steps aside.
+//! In a chain, each node gets all pieces of a blob from its *parent*, the node before it. The first node reads from a
+//! *holder*, which has the whole blob. No piece is requested individually, and no two senders share a link, so all
+//! links stay full. But the chain is only as fast as its slowest link, so a slow node moves to the end. A node that
+//! lags is skipped by the next one, and steps aside, that is, leaves the chain.
 //!
-//! A node gets its place from a [`Queue`](crate::Queue). Without one, it begins with a *trial*, in which it asks all its
-//! neighbours, and then takes the last place that it knows of. That works only among nodes that are all neighbours.
+//! A node gets its place as a *ticket* from a [`Queue`](crate::Queue). Without a ticket, it begins with a *trial*, in
+//! which it asks all its neighbours for pieces and measures the rate. Then it takes the last place that it knows of.
+//! That works only among nodes that are all neighbours.
 //!
 //! Example: A and B have fast links, and C a slow one. The order is holder, A, B, C, so C delays nobody. If A's link
 //! becomes slow, B skips A and reads from the holder.
 //!
 //! If the chain still delivers much less than the trial did, the node leaves it for a longer trial. If a node of the
-//! chain lags at that time, all nodes give up the chain for the rest of the pull: nodes that stayed would take the
-//! senders from nodes that left.
+//! chain lags at that time, all nodes give up the chain for the rest of the pull: otherwise the nodes that stayed would
+//! keep the senders busy, at the expense of the nodes that left.
+//!
+//! A *rate* is in bytes per second. A *speed* is the logarithm of a rate, which a node announces with its place.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,41 +28,47 @@ use crate::laggards::Laggards;
 use crate::place::{AHEAD_BY, Place, Role};
 use crate::queue::{PREDECESSORS, Ticket};
 
-/// The first trial lasts for so many pieces, and at least this long. A shorter trial would measure the buffers.
+/// The minimum number of pieces in the first trial.
 const TRIAL_PIECES: u64 = 4;
+/// The minimum duration of the first trial. A shorter trial would measure the buffers instead of the link.
 const TRIAL_TIME: Duration = Duration::from_millis(250);
 
-/// Each further trial of a pull is so many times longer, up to a limit, so that a chain that keeps failing costs little.
+/// Each further trial of a pull is this many times longer than the previous one, so that a chain that keeps failing
+/// costs little.
 const TRIAL_GROWTH: u32 = 4;
+/// The maximum length of a trial, as a multiple of the first.
 const TRIAL_FACTOR_MAX: u32 = 256;
 
 /// The chain must deliver this fraction of the best rate that the node has seen.
 const RATE_PART: f64 = 0.6;
 
-/// The rate of the chain is measured over so many pieces, and at least this long.
+/// The rate of the chain is measured over at least this many pieces.
 const MEASURED_PIECES: u64 = 24;
+/// The minimum duration of a measurement of the chain's rate.
 const MEASURED_TIME: Duration = Duration::from_millis(1_500);
 
 /// This node's link is compared with that of the parent after this time.
 const SUPPLIED_TIME: Duration = Duration::from_millis(700);
 
-/// A parent that owes fewer pieces may be waiting for them itself.
+/// The link is measured only while the parent has at least this many pieces left to send. With fewer, the parent may be
+/// waiting for pieces itself.
 const BACKLOG_MIN: usize = 2;
 
-/// The chain may pause for so many measurements, in which it can skip two lagging nodes in a row.
+/// The chain may pause for the length of this many measurements, which is enough to skip two lagging nodes in a row.
 const PAUSE_MEASUREMENTS: f64 = 3.0;
 
-/// A shaped link that was idle lets so many bytes pass at once. They say nothing about its rate.
+/// A rate-limited link that was idle lets this many bytes pass at once, so they do not count towards its rate.
 const BURST_BYTES: u64 = 128 << 10;
 
-/// A node whose shortest round trip is longer takes no place. At that distance, each lost packet stalls the node's only
-/// connection for long, and with it all later nodes.
+/// A node whose shortest round trip is longer than this takes no place. At that distance, each lost packet stalls the
+/// node's only connection for a long time, and with it all later nodes.
 const DISTANT_FROM: Duration = Duration::from_millis(60);
 
 /// A node that has lacked nothing for this long begins a new pull.
 const PULL_ENDED_AFTER: Duration = Duration::from_secs(5);
 
-/// How often a node lets others pass in one pull. Nodes may disagree about their order.
+/// The maximum number of times that a node moves back in one pull. The limit is needed because nodes may disagree about
+/// their order.
 const MOVES_MAX: u8 = 16;
 
 /// The number of nodes that take a turn at reading from the holder, before the next node keeps the first place.
@@ -67,7 +77,7 @@ const TRIED_AS_FIRST: usize = 2;
 /// How long a node that was slow in its last pull lets the others take their tickets first.
 const SLOW_NODE_WAITS: Duration = Duration::from_millis(500);
 
-/// What the exchanges of a node show, summed up by [`Exchange::survey`](crate::Exchange::survey).
+/// The state of all exchanges (one per blob) of a node, summed up by [`Exchange::survey`](crate::Exchange::survey).
 #[derive(Debug)]
 pub struct Survey<P> {
     /// The round trip to the nearest other node, if the caller knows it.
@@ -80,11 +90,12 @@ pub struct Survey<P> {
     pub(crate) has_no_chain: bool,
     /// Whether a node of the chain lags or is silent.
     pub(crate) has_laggard: bool,
-    /// The highest number and the highest speed of their places.
+    /// The highest place number among the other nodes of the chain.
     pub(crate) last_number: u32,
+    /// The highest speed that another node of the chain announces.
     pub(crate) best_speed: u8,
-    /// The later nodes of the chain, or all while this one has no place, and how many more pieces each has of the blobs that
-    /// both exchange.
+    /// The nodes behind this one, or all nodes of the chain while this one has no place. Each has its place and its
+    /// lead: how many more pieces it has than this node, in the blobs that both exchange.
     pub(crate) later: BTreeMap<P, (Place, isize)>,
     /// The nearest node before this one.
     pub(crate) parent: Option<(Place, P)>,
@@ -109,7 +120,7 @@ impl<P> Default for Survey<P> {
     }
 }
 
-/// The bytes that had arrived at a time.
+/// The total number of bytes that had arrived by the time `at`.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
     at: Duration,
@@ -125,14 +136,15 @@ impl Reading {
     }
 }
 
-/// Why pieces arrive more slowly than the sender has them.
+/// Which link keeps pieces from arriving as fast as the sender could supply them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bottleneck {
     None,
-    /// The node announces half its rate, and moves behind the later ones, which can then measure their own.
+    /// This node's own link is slow. The node announces half its rate, and moves behind the later nodes, which can then
+    /// measure their own links.
     OwnLink,
-    /// The node has sent faster itself, so it skips this parent. If the next parent is no better, the node blames its
-    /// own link.
+    /// The parent's uplink seems slow, because this node has sent faster than it receives. The node skips the parent.
+    /// If the next parent is no better, the node blames its own link.
     Uplink,
 }
 
@@ -140,10 +152,11 @@ enum Bottleneck {
 #[derive(Debug)]
 struct Position {
     place: Place,
-    /// The best rate, or zero before the first measurement. The next measurement begins at `measured`.
+    /// The best rate, or zero before the first measurement.
     rate: f64,
+    /// The beginning of the next measurement of the chain.
     measured: Reading,
-    /// The beginning of the next measurement of the link, which is shorter.
+    /// The beginning of the next measurement of the link, which is shorter than a measurement of the chain.
     recent: Reading,
     /// The rate at which this node sent its latest piece.
     sent_rate: f64,
@@ -175,8 +188,8 @@ impl Position {
         self.shortfall > RATE_PART * pause
     }
 
-    /// Measures the own link, and compares it with that of the parent. The first node reads from a holder, whose speed is
-    /// unknown, so it compares with the fastest neighbour.
+    /// Measures this node's link, and compares it with that of the parent. The first node reads from a holder, whose
+    /// speed is unknown, so it compares with the fastest neighbour.
     fn measure_link<P: Copy + Eq>(
         &mut self,
         now: Reading,
@@ -189,7 +202,7 @@ impl Position {
             *link_rate = link_rate.max(recent);
             self.recent = now;
         }
-        // Only a sender that has pieces to send shows what the own link can do.
+        // Only a sender that has pieces to send shows what this node's link can do.
         let has_same_sender = survey.parent.map(|(_, node)| node) == parent;
         if !has_same_sender || (parent.is_some() && survey.owed < BACKLOG_MIN) {
             self.supplied = now;
@@ -203,6 +216,8 @@ impl Position {
             let much_faster = self.place.much_faster_than(self.place.speed_of(own_rate));
             let is_outpaced = compared_speed >= much_faster;
             let has_sent_faster = self.place.speed_of(self.sent_rate) >= much_faster;
+            // If the sender is much faster, blame its uplink once, and otherwise this node's link. The verdict
+            // `OwnLink` stays while any neighbour is much faster.
             self.bottleneck = match self.bottleneck {
                 Bottleneck::None if is_outpaced && has_sent_faster && self.place.is_from_queue() => {
                     Bottleneck::Uplink
@@ -222,6 +237,7 @@ impl Position {
         let place = self.place;
         let best_speed = survey.best_speed.max(place.speed);
         let is_held_up = |later: Place, lead: isize| {
+            // A speed of zero means that the node has not measured its link yet.
             let may_be_faster = later.is_faster_than(place) || later.speed == 0;
             (self.bottleneck == Bottleneck::OwnLink && may_be_faster)
                 || (!place.is_from_queue() && place.holds_up(later, lead, best_speed))
@@ -239,7 +255,7 @@ enum Phase {
     Aside,
 }
 
-/// What a node has from the queue of its pull.
+/// Whether a node has a ticket from the queue, or will ask for one.
 #[derive(Debug)]
 enum Queueing<P> {
     /// The node asks for a ticket after this time.
@@ -281,10 +297,11 @@ pub struct Chain<P> {
     /// How often this node has let others pass in this pull.
     moves: u8,
     was_skipped: bool,
-    /// The last update, and the last one at which a piece was missing.
+    /// The reading at the last update.
     last: Reading,
+    /// The time of the last update at which a piece was missing, or of the last ticket if that is later.
     pulled_at: Duration,
-    /// The most bytes per second that its link has carried in this pull, in either direction.
+    /// The highest rate that this node's link has carried in this pull, in either direction.
     link_rate: f64,
     parent: Option<P>,
     /// Whether the parent has yet to send pieces of a blob that both exchange.
@@ -295,7 +312,7 @@ pub struct Chain<P> {
 }
 
 impl<P: Copy + Ord> Chain<P> {
-    /// The most nodes of a chain without tickets. With more, not all of them are each other's neighbours.
+    /// The maximum number of nodes in a chain without tickets. With more, not all of them are each other's neighbours.
     const NODES_MAX: usize = 16;
 
     /// `seed` should differ between nodes.
@@ -347,13 +364,14 @@ impl<P: Copy + Ord> Chain<P> {
         self.was_skipped = true;
     }
 
-    /// Whether this node was skipped in this pull. All nodes look slow from behind its link, so it reports none as
-    /// lagging.
+    /// Whether this node was skipped in this pull. All nodes look slow from behind its link, so a skipped node reports
+    /// no other node as lagging.
     pub(crate) fn was_skipped(&self) -> bool {
         self.was_skipped
     }
 
-    /// After which time the caller should ask for the first ticket of a pull, before it connects to any node.
+    /// The delay after which the caller should ask for the first ticket of a pull, before it connects to any node.
+    /// `None` if no such request is due.
     #[must_use]
     pub fn first_ticket_due(&self) -> Option<Duration> {
         match self.queueing {
@@ -362,7 +380,7 @@ impl<P: Copy + Ord> Chain<P> {
         }
     }
 
-    /// Whether the caller should ask for another ticket, and connect to its nodes.
+    /// Whether the caller should ask for another ticket, and connect to the nodes that the ticket names.
     #[must_use]
     pub fn wants_last_place(&self) -> bool {
         matches!(self.queueing, Queueing::Moving(_) | Queueing::Missed)
@@ -397,13 +415,14 @@ impl<P: Copy + Ord> Chain<P> {
         self.queueing.ticket().map_or(&[], |ticket| &ticket.predecessors)
     }
 
-    /// Whether the node needs no other neighbours than its predecessors and a holder.
+    /// Whether the node needs no neighbours other than its predecessors and a holder.
     #[must_use]
     pub fn follows_predecessors(&self) -> bool {
         self.parent.is_some_and(|parent| self.predecessors().contains(&parent))
     }
 
-    /// Records a parent that lags or sends slowly as skipped, as the neighbours will when the exchanges tell them.
+    /// Marks the parent as skipped if it lags or sends slowly. The neighbours do the same once the exchanges have told
+    /// them.
     pub fn skip_lagging_parent(&mut self, now: Duration, laggards: &mut Laggards<P>) {
         let lagging = self.parent.filter(|parent| laggards.lags(now, *parent));
         if let Some(parent) = self.slow_parent.take().or(lagging) {
@@ -411,8 +430,8 @@ impl<P: Copy + Ord> Chain<P> {
         }
     }
 
-    /// How long a neighbour may leave a probe unanswered, if pieces are overdue after `patience`. In a chain, all later nodes
-    /// wait meanwhile.
+    /// How long a neighbour may leave a probe unanswered, given that pieces are overdue after `patience`. Only a node
+    /// with a place has a limit, because all later nodes wait with it.
     #[must_use]
     pub fn silent_after(&self, patience: Duration) -> Duration {
         if self.role().place().is_some() { patience / 3 } else { Duration::MAX }
@@ -436,7 +455,7 @@ impl<P: Copy + Ord> Chain<P> {
         self.parent
     }
 
-    /// The parent on a ticket, while it sends other blobs, so that waiting for it costs nothing.
+    /// The parent, if the ticket names it and it is busy sending other blobs. Waiting for such a parent costs nothing.
     pub(crate) fn busy_parent(&self) -> Option<P> {
         if self.is_parent_busy && self.follows_predecessors() { self.parent } else { None }
     }
@@ -491,8 +510,11 @@ impl<P: Copy + Ord> Chain<P> {
                 }
                 let place = position.place;
                 if has_failed {
-                    // Slow nodes gather at the end, where they hold up only each other.
+                    // A node with a ticket that has moved or was skipped is at the end. Slow nodes gather there, where
+                    // they hold up only each other.
                     let is_at_end = (self.was_skipped || self.moves > 0) && self.queueing.ticket().is_some();
+                    // If a node lags, step aside when already at the end, and otherwise give up the chain. If no node
+                    // lags, begin a longer trial.
                     self.phase = match (survey.has_laggard, is_at_end) {
                         (true, true) => Phase::Aside,
                         (true, false) => Phase::NoChain,
@@ -512,13 +534,14 @@ impl<P: Copy + Ord> Chain<P> {
         }
         let parent = survey.parent.map(|(_, node)| node);
         self.is_parent_busy = parent.is_some();
-        // The parent on a ticket is awaited until it has joined, or something has arrived from others.
+        // Keep waiting for the parent that the ticket names, until it joins the exchange or bytes arrive from other
+        // nodes.
         let is_awaited = self.queueing.ticket().is_some() && reading.bytes == before.bytes;
         if self.role().place().is_none() {
             self.parent = None;
         } else if parent.is_some() || !is_awaited {
             let had_parent = std::mem::replace(&mut self.parent, parent).is_some();
-            // A new first node is judged by what it gets from the holder.
+            // This node has become the first. Restart the measurement, to cover only what the holder delivers.
             if had_parent
                 && parent.is_none()
                 && let Phase::Placed(position) = &mut self.phase
@@ -530,8 +553,8 @@ impl<P: Copy + Ord> Chain<P> {
 
     /// Returns the last place if this node should now let the next node read from the holder.
     ///
-    /// If the first node is slow and no two fast nodes follow each other, no node shows its speed. That is likely only
-    /// in a short chain, so there the first two nodes give up the first place in turn.
+    /// If the first node is slow and no two fast nodes follow each other, no node can measure its true speed. That is
+    /// likely only in a short chain, so there the first two nodes give up the first place in turn.
     fn place_after_turn(&self, place: Place, survey: &Survey<P>) -> Option<Place> {
         let is_among_first = match self.queueing.ticket() {
             Some(ticket) => ticket.predecessors.len() < TRIED_AS_FIRST && survey.receivers < PREDECESSORS,
@@ -547,6 +570,7 @@ impl<P: Copy + Ord> Chain<P> {
         later_places.max()
     }
 
+    /// Moves this node behind the place `later`. A node with a ticket asks for the last place instead.
     fn move_behind(&mut self, later: Place) {
         if self.moves >= MOVES_MAX || self.wants_last_place() {
             return;

@@ -7,6 +7,9 @@
 //! 11  accept   size u64 | flags u8  the answer to open; flag 1: the node is a relay; 2: it knows chains
 //! 12  close    -                    refuses or ends the exchange
 //! ```
+//!
+//! An *exchange* transfers one blob in pieces, and has its own *channel* on the connection. A *relay* is a node that
+//! has just received the blob itself. A *chain* is a line of nodes in which each passes the pieces on to the next.
 
 use crate::message::MessageError;
 
@@ -20,11 +23,12 @@ pub enum Control {
     Channel(u32),
     /// Begins the exchange of the blob that the text names.
     Open(String),
-    /// The node has the blob or is fetching it.
+    /// Accepts an `Open`: the node has the blob or is fetching it.
     Accept {
         /// The size of the blob.
         size: u64,
-        /// The node has just received the blob itself, so that it is asked before those that had it from the beginning.
+        /// The node has just received the blob itself. It is therefore asked before the nodes that had the blob from
+        /// the beginning.
         is_relay: bool,
         /// The node understands [`Message::Role`](crate::Message::Role).
         knows_chains: bool,
@@ -54,7 +58,7 @@ impl Control {
         }
     }
 
-    /// Decodes a message of type `kind`; `None` if that is not the type of one of these.
+    /// Decodes a message of type `kind`; `None` if `kind` is not the type of a control message.
     pub fn decode(kind: u8, rest: &[u8]) -> Result<Option<Self>, MessageError> {
         let error = MessageError(kind);
         Ok(Some(match (kind, rest) {

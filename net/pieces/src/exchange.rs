@@ -1,6 +1,9 @@
 //! The state of one node in the exchange of a blob: its pieces, its neighbours, and what they must be told.
 //!
 //! Neighbours are the other nodes in the exchange. A *source* is a node that had the whole blob from the beginning.
+//!
+//! Nodes that pull together may form a *chain*, in which each node has a *place* and gets all pieces from its *parent*,
+//! the node before it. A neighbour *lags* if it is much slower than the others.
 
 mod follow;
 mod receive;
@@ -22,8 +25,10 @@ use crate::piece_set::PieceSet;
 use crate::place::{Place, Role};
 use crate::traffic::{Flow, Room};
 
-/// The number of pieces that a node receives at the same time. With fewer, links stay idle where a message takes as long as
-/// several pieces, for example behind a full buffer.
+/// The maximum number of pieces that a node receives at the same time.
+///
+/// With a lower limit, a link would stay idle if a message takes as long as several pieces, for example behind a full
+/// buffer.
 pub const INBOUND_MAX: usize = 16;
 
 /// What a node tells its neighbours about itself.
@@ -33,7 +38,8 @@ pub struct Status {
     pub lacks: PieceSet,
     /// The number of pieces that it receives at present.
     pub inbound: usize,
-    /// The piece that a client of the node waits for; the number of pieces if none waits.
+    /// The piece that a client of the node waits for. If no client waits, this is the blob's number of pieces, which is
+    /// no valid index.
     pub next: usize,
 }
 
@@ -52,9 +58,9 @@ pub struct Due {
 
 /// The exchange of one blob, as one node sees it. `P` identifies other nodes.
 ///
-/// The sender of each piece chooses it. It prefers the pieces that it sent least often, so that a node with the whole blob
-/// sends each piece once before it repeats any, and the others spread them. The receiver asks only one neighbour for each
-/// piece, because others would learn too late that it is on its way.
+/// The sender of each piece chooses it. It prefers the pieces that it sent least often, so that a node with the whole
+/// blob sends each piece once before it repeats any, and the others spread them. The receiver asks only one neighbour
+/// for each piece, because other neighbours would learn too late that the piece is already on its way.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Exchange<P> {
@@ -64,7 +70,7 @@ pub struct Exchange<P> {
     /// The pieces that are being received, and from whom.
     arriving: BTreeMap<usize, P>,
     neighbours: BTreeMap<P, Neighbour>,
-    /// The neighbour that is asked for each piece; `None` for all.
+    /// The neighbour that is asked for each piece. `None` means that all neighbours are asked.
     asked: Vec<Option<P>>,
     /// Whether all neighbours are asked for everything until the next piece arrives.
     asks_all: bool,
@@ -74,7 +80,7 @@ pub struct Exchange<P> {
     due: BTreeMap<P, Due>,
     /// How often each piece was sent.
     sent: Vec<u32>,
-    /// A piece that a client waits for out of turn.
+    /// A piece that a client needs ahead of the normal order.
     wanted: Option<usize>,
     /// Whether a client waits for the blob.
     is_awaited: bool,
@@ -82,30 +88,34 @@ pub struct Exchange<P> {
     relays: BTreeSet<P>,
     /// The pieces of other blobs that this node has sent and that are not confirmed.
     unconfirmed_elsewhere: usize,
-    /// Since when a piece could be sent.
+    /// Since when this exchange has had a piece ready to send without getting its turn.
     ready_since: Option<Duration>,
     /// When each wait began, by its kind, neighbour and piece.
     waits: BTreeMap<(Wait, P, usize), Duration>,
     /// The total number of pieces that the neighbours have got since they joined.
     neighbour_gains: u64,
     blob_origin: BlobOrigin,
-    /// The role of this node in the chain, the places of others, and those of them that are a [`Role::Origin`].
+    /// The role of this node in the chain.
     role: Role,
+    /// The places that other nodes have announced.
     places: BTreeMap<P, Place>,
+    /// The nodes that are a [`Role::Origin`]: they get the blob from an upstream registry.
     origins: BTreeSet<P>,
-    /// The neighbours that are [`Role::Aside`].
+    /// The neighbours that are [`Role::Aside`]: they stay out of the chain.
     aside: BTreeSet<P>,
     /// The receivers for which the link has room, given the transfers of all blobs.
     room: Room,
-    /// Whether a neighbour has been [`Role::NoChain`].
+    /// Whether a neighbour has announced [`Role::NoChain`], which tells all nodes to give up the chain.
     has_no_chain: bool,
+    /// Whom this node asks for pieces.
     supply: Supply<P>,
     /// When this node began to wait for a parent.
     awaited_since: Duration,
-    /// See [`Chain::was_skipped`](crate::Chain::was_skipped).
+    /// Whether the next node of the chain has skipped this one. See [`Chain::was_skipped`](crate::Chain::was_skipped).
     was_skipped: bool,
-    /// Whether some neighbours lack the latest status, and when it was last sent to all for that reason.
+    /// Whether some neighbours lack the latest status.
     has_unsent_status: bool,
+    /// When the status was last sent to all neighbours because of `has_unsent_status`.
     status_sent_at: Duration,
     random: Rng,
 }
@@ -117,8 +127,9 @@ struct Neighbour {
     asks: Option<PieceSet>,
     /// Whether it had the whole blob from the beginning.
     is_source: bool,
-    /// The number of pieces that were sent to it, and of those that were not confirmed.
+    /// The number of pieces that were sent to it.
     sent: usize,
+    /// The number of sent pieces that it has not confirmed.
     unconfirmed: usize,
     /// The number of pieces that were chosen for it and are not written yet.
     unwritten: usize,
@@ -126,9 +137,10 @@ struct Neighbour {
     elsewhere: Flow,
     /// The number of pieces that it did not want.
     declined: usize,
-    /// The pieces that are on their way to it. A status that it sent before they began still lacks them.
+    /// The pieces that are on their way to it. A status that it sent before these transfers began still lists them as
+    /// missing.
     on_way: BTreeSet<usize>,
-    /// See [`Exchange::avoid`].
+    /// Whether it lags. See [`Exchange::avoid`].
     lags: bool,
     /// The piece for which its client has waited long.
     starved_of: Option<usize>,
@@ -248,7 +260,8 @@ impl<P: Copy + Ord> Exchange<P> {
         Status { lacks, inbound: self.arriving.len(), next }
     }
 
-    /// Records whether a client waits for the blob, as it does at first. If none does, neighbours send other blobs first.
+    /// Records whether a client waits for the blob, which is assumed at first. If no client waits, neighbours send
+    /// other blobs first.
     pub fn set_awaited(&mut self, is_awaited: bool) {
         if self.is_awaited != is_awaited {
             self.is_awaited = is_awaited;
@@ -256,14 +269,16 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// Marks a future neighbour as a relay, which has just received the blob itself. It is not spared like a source,
-    /// which may have more to send.
+    /// Marks a future neighbour as a relay, which has just received the blob itself.
+    ///
+    /// A source is asked only as a last resort, because it may have more to send, but a relay is asked like any other
+    /// neighbour.
     pub fn add_relay(&mut self, neighbour: P) {
         self.relays.insert(neighbour);
     }
 
-    /// The neighbours that must learn something. Many changes matter only to some of them, and with many neighbours these
-    /// messages would be a notable part of the work.
+    /// The neighbours that must learn something. Many changes matter only to some neighbours, and telling all of them
+    /// would be a notable part of the work.
     pub fn due(&self) -> impl Iterator<Item = P> {
         self.due.keys().copied()
     }
@@ -322,7 +337,7 @@ impl<P: Copy + Ord> Exchange<P> {
                     starved_of: None,
                 };
                 self.neighbours.insert(from, neighbour);
-                // The role may have changed since the neighbour was greeted with it.
+                // Send the role too, because it may have changed since the greeting announced it.
                 self.due.insert(from, Due { status: true, asks: true, role: true, skip: None });
                 self.choose_parent();
             }

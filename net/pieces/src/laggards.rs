@@ -1,11 +1,12 @@
-//! Decides which nodes lag, that is, hold up this node's exchanges. The verdict applies to all blobs, so each layer
-//! benefits from what earlier layers showed.
+//! Decides which nodes lag, that is, hold up this node's transfers of the pieces of blobs. The verdict applies to all
+//! blobs, so each layer benefits from what earlier layers showed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The number of transfers whose durations are kept, and the minimum number for an estimate.
+/// The number of transfers whose durations are kept.
 const SAMPLES_MAX: usize = 32;
+/// The minimum number of transfers for an estimate of the usual duration.
 const SAMPLES_MIN: usize = 4;
 
 /// Shorter pieces count as this many bytes, because their time is mostly latency.
@@ -17,15 +18,16 @@ const OVERDUE_FACTOR: u32 = 4;
 /// No piece is overdue before this time, which covers the retransmission of lost packets.
 const OVERDUE_MIN: Duration = Duration::from_millis(1_500);
 
-/// How long a node lags, unless it sends a piece in time. Then it gets another chance.
+/// How long a node counts as lagging, unless it sends a piece in time. Then it gets another chance.
 const LAGS_FOR: Duration = Duration::from_secs(30);
 
 /// The nodes that are much slower than the others. Times are those of the caller's monotonic clock.
 ///
-/// The measure is what pieces usually take at this node, so if this node's own link is slow, no other node is blamed.
+/// Nodes are compared with the usual transfer time at this node. So if this node's own link is slow, no other node is
+/// blamed.
 #[derive(Debug)]
 pub struct Laggards<P> {
-    /// The latest transfers, as nanoseconds for [`PIECE_BYTES_MIN`].
+    /// The durations of the latest transfers in nanoseconds, scaled to a piece of [`PIECE_BYTES_MIN`].
     samples: VecDeque<u128>,
     nodes: BTreeMap<P, LastEvent>,
 }
@@ -35,7 +37,7 @@ pub struct Laggards<P> {
 enum LastEvent {
     Delivered(Duration),
     Lagged(Duration),
-    /// The next node of the chain skipped the node.
+    /// The node was skipped by its successor in the chain (a line of nodes that pass pieces on).
     Skipped(Duration),
 }
 
@@ -66,8 +68,10 @@ impl<P: Copy + Ord> Laggards<P> {
         self.samples.push_front(took.as_nanos() * u128::from(PIECE_BYTES_MIN) / bytes);
     }
 
-    /// Records a piece from a node. If the piece came in time, the node counts as busy; if well in time, it no longer
-    /// lags.
+    /// Records a piece from a node.
+    ///
+    /// If the piece came in time, the node counts as busy rather than lagging. A node that already lags recovers only
+    /// if the piece came `OVERDUE_FACTOR` times faster than the limit.
     pub fn received(&mut self, now: Duration, from: P, bytes: u64, took: Duration) {
         let margin = if self.lags(now, from) { OVERDUE_FACTOR } else { 1 };
         if took * margin <= self.patience(bytes).unwrap_or(OVERDUE_MIN) {
@@ -98,8 +102,8 @@ impl<P: Copy + Ord> Laggards<P> {
         self.nodes.insert(node, LastEvent::Skipped(now));
     }
 
-    /// Whether a node lags because it was skipped. Its own complaints then mean nothing: all nodes look slow from
-    /// behind its link.
+    /// Whether a node lags because it was skipped. Its reports that other nodes lag then mean nothing: all nodes look
+    /// slow from behind its link.
     #[must_use]
     pub fn was_skipped(&self, now: Duration, node: P) -> bool {
         self.lags(now, node) && matches!(self.nodes.get(&node), Some(LastEvent::Skipped(_)))

@@ -1,9 +1,9 @@
 //! The exchange of pieces between nodes that want the same blob at the same time.
 //!
 //! Each node tells its neighbours which pieces it lacks, and each sender decides by itself which piece it sends to whom
-//! ([`Exchange`]). Nodes that pull together form a [`Chain`] instead, while that is fast. That spreads a blob to all nodes in
-//! about the time of one transfer. Nothing here does I/O or reads a clock: the caller sends the [`Message`]s, verifies the
-//! pieces and stores them.
+//! ([`Exchange`]). Nodes that pull together form a [`Chain`] instead, in which each node passes all pieces on to the
+//! next, for as long as the chain is fast. A chain spreads a blob to all nodes in about the time of one transfer.
+//! Nothing here does I/O or reads a clock: the caller sends the [`Message`]s, verifies the pieces and stores them.
 
 mod chain;
 mod control;

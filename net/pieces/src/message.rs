@@ -13,6 +13,11 @@
 //! 13 role     0 (unplaced), 2 (no chain), 4 (aside), or 1 or 3 | number u32 | lot u32 | speed u8   its part in the chain
 //! 14 skip     number u32 | lot u32 | speed u8   the sender has skipped the node at this place, which lags
 //! ```
+//!
+//! A blob travels in *pieces*, and a piece in *blocks*. The SHA-256 states let a receiver verify each piece by itself.
+//! A *chain* is a line of nodes, each of which gets all pieces from its *parent*, the node before it. A *place* in the
+//! chain consists of a number, a *lot* that breaks ties or identifies the queue of places, and the node's speed. Roles
+//! 1 (placed) and 3 (origin) carry a place. Types 9 to 12 are control messages, which are defined separately.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -20,13 +25,13 @@ use crate::exchange::Status;
 use crate::piece_set::PieceSet;
 use crate::place::{Place, Role};
 
-/// The length of a message's type and length.
+/// The size of a message's header, which holds its type and length.
 pub const HEADER_BYTES: usize = 5;
 
 /// The maximum length of a block.
 pub const BLOCK_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum length of any message: a list for a blob of 1 TiB.
+/// The maximum length of any message: a list of hash states for a blob of 1 TiB.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 
 /// The length of a hash state.
@@ -46,13 +51,14 @@ pub enum Message {
     Stop,
     /// SHA-256 states at the borders of the pieces.
     List {
-        /// The number of states before these.
+        /// The index of the first of `states` in the blob's whole list.
         first: usize,
         states: Vec<[u8; STATE_BYTES]>,
     },
     /// The receiver has the whole piece.
     Done(usize),
-    /// The pieces that the sender of this message asks for, as far as it still lacks them.
+    /// The pieces that the sender of this message asks for. The request applies only to pieces that the sender still
+    /// lacks.
     Asks(PieceSet),
     /// The sender's role in the chain. Only for nodes that have said that they understand it.
     Role(Role),
@@ -65,7 +71,7 @@ pub enum Message {
 #[error("an invalid message of type {0}")]
 pub struct MessageError(pub(crate) u8);
 
-/// The length of the rest of a message.
+/// Reads from a header how many bytes of the message follow it.
 ///
 /// # Errors
 /// If it is longer than any message.
@@ -76,7 +82,7 @@ pub fn message_length(header: [u8; HEADER_BYTES]) -> Result<usize, MessageError>
 }
 
 impl Message {
-    /// The encoded message. A block follows its header without being copied: see [`Message::block_header`].
+    /// The encoded message. To send a block without copying it, use [`Message::block_header`].
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (kind, rest) = match self {

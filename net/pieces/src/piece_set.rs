@@ -70,6 +70,7 @@ impl PieceSet {
             let mut word = *word;
             std::iter::from_fn(move || {
                 let bit = word.trailing_zeros() as usize;
+                // Clear the lowest set bit. Once no bit is left, `bit` is 64.
                 word &= word.wrapping_sub(1);
                 (bit < 64).then_some(index * 64 + bit)
             })
@@ -93,7 +94,8 @@ impl PieceSet {
         bytes
     }
 
-    /// Reads [`PieceSet::to_bytes`]; `None` if the length is wrong, or a bit after the last piece is set.
+    /// Decodes the output of [`PieceSet::to_bytes`] for a blob of `length` pieces; `None` if the number of bytes is
+    /// wrong, or a bit after the last piece is set.
     #[must_use]
     pub fn from_bytes(length: usize, bytes: &[u8]) -> Option<Self> {
         if bytes.len() != length.div_ceil(8) {

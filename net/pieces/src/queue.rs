@@ -1,8 +1,9 @@
 //! Hands out the places of a chain (a line of nodes that pass pieces on), in the order in which nodes begin to pull.
 //!
-//! One member keeps the queue of a repository. Its [`Ticket`] gives a node a place, and names the few nodes before it. So
-//! the chain stands after one round trip, and a node has about twelve neighbours however long the chain is. A ticket is only a
-//! hint: a node whose predecessors fail asks the holder, and one without a ticket finds its place by a trial.
+//! One member keeps the queue of a repository. Its [`Ticket`] gives a node a place, and names the few nodes before it.
+//! So the chain is set up after one round trip, and a node has about twelve neighbours however long the chain is. A
+//! ticket is only a hint: a node whose predecessors fail asks a node that has the whole blob, and a node without a
+//! ticket chooses a place after measuring its own rate.
 //!
 //! Example: A, B and C begin to pull in this order. C gets place 3 and the names A and B. It reads from B, and from A
 //! if B fails. If B is slow, B asks again, and gets place 4 behind C.
@@ -12,14 +13,17 @@ use std::time::Duration;
 
 use crate::place::Place;
 
-/// The number of nodes that a ticket names: the parent, and spares for a parent that fails or moves to the end.
+/// The number of nodes that a ticket names: the parent (the node directly before), and spares in case the parent fails
+/// or moves to the end.
 pub const PREDECESSORS: usize = 6;
 
-/// The most tickets within [`BURST`]. Each hop adds the time of a piece, so for more nodes, requests are faster.
+/// The maximum number of tickets within [`BURST`]. Each hop adds the transfer time of one piece, so with more nodes it
+/// is faster to request pieces than to extend the chain.
 const TICKETS_MAX: usize = 80;
+/// The period to which `TICKETS_MAX` applies.
 const BURST: Duration = Duration::from_secs(10);
 
-/// A node that comes so long after the one before it is late.
+/// A node that comes this long after the one before it is late.
 const LATE_AFTER: Duration = Duration::from_secs(2);
 
 /// A node that has asked this long ago has probably finished.
@@ -33,7 +37,8 @@ pub struct Ticket<P> {
     pub number: u32,
     /// The nodes before this place, the nearest last.
     pub predecessors: Vec<P>,
-    /// Whether the nearest of them began long before, so that it may be slow, or have pulled another image.
+    /// Whether the nearest predecessor began long before this node. It may then be slow, or may have pulled another
+    /// image.
     pub is_late: bool,
 }
 
@@ -59,11 +64,11 @@ impl<P: Copy + Eq> Queue<P> {
         Self { id, last_number: 0, nodes: VecDeque::new() }
     }
 
-    /// Gives a node the last place, also if it had another. `None` if the chain would become too long.
+    /// Gives a node the last place, even if it already had a place. `None` if the chain would become too long.
     pub fn issue(&mut self, now: Duration, node: P) -> Option<Ticket<P>> {
         self.nodes.retain(|(queued, at)| *queued != node && now < *at + FORGOTTEN_AFTER);
         if self.nodes.len() == TICKETS_MAX {
-            // A full queue issues a ticket only if its oldest one is from before the burst.
+            // A full queue issues a ticket only if its oldest one is older than `BURST`.
             self.nodes.pop_front_if(|(_, at)| now >= *at + BURST)?;
         }
         let first_named = self.nodes.len().saturating_sub(PREDECESSORS);

@@ -1,7 +1,8 @@
 //! Limits how many pieces a node sends at the same time.
 //!
-//! Too few leave the uplink idle. Too many fill the queues of the links, so that messages come late and pieces are sent
-//! twice. Like TCP Vegas, a node compares its total delivery rate with the rate of its fastest recent transfer.
+//! Too few transfers leave the uplink idle. Too many fill the queues of the links, so that messages come late and
+//! pieces are sent twice. Like TCP Vegas, a node compares its total delivery rate with the rate of its fastest recent
+//! transfer.
 
 use std::time::Duration;
 
@@ -11,30 +12,32 @@ const SPARE: usize = 2;
 /// The maximum number of transfers.
 const SLOTS_MAX: usize = 8;
 
-/// The maximum number of further transfers to receivers that lag.
+/// The maximum number of transfers to lagging (very slow) receivers that are allowed in addition to the limit.
 const STUCK_MAX: usize = 4 * SLOTS_MAX;
 
-/// The limit is computed anew after this time, once as many pieces were confirmed as it allows.
+/// The limit is computed anew after this time, provided that at least `limit` pieces were confirmed.
 const WINDOW: Duration = Duration::from_millis(500);
 
-/// How long the fastest transfer is remembered. Its receiver may have had a faster link than those that are left.
+/// How long the fastest transfer is remembered. It expires because its receiver may have had a faster link than the
+/// remaining receivers.
 const FASTEST_FOR: Duration = Duration::from_secs(20);
 
-/// Decides whether a node may begin another transfer: as many as fill its uplink, which takes more if the receivers are
-/// slow.
+/// Decides whether a node may begin another transfer. The limit is the number of transfers that fills the uplink, so it
+/// is higher if the receivers are slow.
 #[derive(Debug)]
 pub struct Slots {
     active: usize,
     /// The active transfers whose receivers lag. They hardly use the uplink.
     stuck: usize,
     limit: usize,
-    /// The highest rate of a single transfer in bytes per second, and when it ended.
+    /// The highest rate of a single transfer in bytes per second.
     fastest_rate: u64,
+    /// When the fastest transfer ended.
     fastest_at: Duration,
     window: Option<Window>,
 }
 
-/// The pieces that were confirmed since a time.
+/// The pieces that were confirmed since the time `since`.
 #[derive(Debug)]
 struct Window {
     since: Duration,

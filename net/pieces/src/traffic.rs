@@ -2,6 +2,9 @@
 //!
 //! The layers of an image share the links, and a small layer has too few pieces to show who is busy. So every choice of
 //! a piece counts the pieces of all layers, as if they were one blob.
+//!
+//! Nodes with a *place* form a *chain*, in which each passes all pieces on to the next. The chain has priority. A node
+//! that lags or has left the chain *gives way*: it gets only the bandwidth that the chain leaves unused.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +14,11 @@ pub struct Traffic<P> {
     neighbours: BTreeMap<P, Flow>,
     /// The pieces that this node has sent and that are not confirmed.
     pub(crate) unconfirmed: usize,
+    /// The most urgent demand of the chain, over all blobs.
     pub(crate) chain: Demand,
     /// Whether a piece is on its way to a node that gives way to the chain.
     pub(crate) is_sending_aside: bool,
-    /// Whether a piece is being written to another node without a place.
+    /// Whether a piece is being written to a node that has no place and does not lag.
     pub(crate) is_writing_outside: bool,
 }
 
@@ -22,14 +26,16 @@ pub struct Traffic<P> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Demand {
     Nothing,
-    /// Pieces that are not here yet.
+    /// The next node wants pieces that this node does not have yet.
     Later,
+    /// The next node wants pieces that this node has.
     Now,
 }
 
 /// The receivers for which the link of a node has room.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Room {
+    /// Only the nodes of the chain.
     Chain,
     /// All but those that give way to the chain.
     Timely,
@@ -77,8 +83,8 @@ impl<P> Default for Traffic<P> {
 }
 
 impl<P: Ord> Traffic<P> {
-    /// Who may get a piece beside the chain. Nodes outside the chain get one piece at a time, so that the chain always
-    /// has a slot.
+    /// Decides which receivers may get a piece now. Nodes outside the chain get one piece at a time, so that the chain
+    /// can always begin a transfer.
     pub(crate) fn room(&self) -> Room {
         match self.chain {
             Demand::Nothing => Room::All,
@@ -93,7 +99,7 @@ impl<P: Ord> Traffic<P> {
         *sum = sum.plus(flow);
     }
 
-    /// The sum for a neighbour without one of its flows.
+    /// A neighbour's counts over all blobs, minus `flow`, which holds the counts of one blob.
     pub(crate) fn without(&self, neighbour: &P, flow: Flow) -> Flow {
         self.neighbours.get(neighbour).copied().unwrap_or_default().combined(flow, usize::saturating_sub)
     }

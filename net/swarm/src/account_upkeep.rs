@@ -1,5 +1,8 @@
 //! Keeps the accounts and settings that a member shares with its swarm (the shared rows) in sync with the other
 //! members.
+//!
+//! A *rotation* replaces the swarm's secret, and may *exclude* members. A signing key is *exposed* if an excluded
+//! member knows it. A member's *session* lasts until it restarts or returns after an absence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +20,8 @@ use crate::rotator::Rotator;
 /// How often the process records that it is not paused, and how often it looks for work if nothing wakes it.
 const TICK: Duration = Duration::from_millis(500);
 
-/// How long a member waits after connecting before it replaces exposed keys. The member that made the exclusion goes
-/// first.
+/// How long a member waits after connecting before it replaces exposed keys. The wait lets the member that made the
+/// exclusion replace them first.
 const KEYS_REPLACED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The size of a swarm up to which all members are connected to each other.
@@ -52,6 +55,7 @@ impl AccountUpkeep {
         let clock = &*self.connection.runtime.clock;
         let greeted = Lru::new(GREETED_MAX);
         loop {
+            // Reconnect if the members have an outdated description of this node.
             if self.connection.is_misannounced() {
                 // Wait before reconnecting: the response to the member that caused the change may use the old
                 // connection.
@@ -78,8 +82,8 @@ impl AccountUpkeep {
         }
     }
 
-    /// Compares the rows with members that have returned or differ. Returns what a member has said if the secret of
-    /// this node turns out to be replaced.
+    /// Compares the rows with those of members that have returned, or whose rows are known to differ. If it turns out
+    /// that the swarm's secret was replaced, returns a member's news of that rotation.
     async fn maintain(&self, exchange: &Exchange, greeted: &Lru<NodeId, (u64, u64)>) -> Option<News> {
         if !exchange.peers.client.confirmed().await {
             return None;
@@ -102,13 +106,15 @@ impl AccountUpkeep {
             tracing::debug!(%error, "tidying the shared accounts failed; retrying");
         }
 
-        // Choose the members to compare with. `greeted` has the session in which each was last considered.
+        // Choose the members to compare with. For each member, `greeted` has the member's session and this node's
+        // instance id from when the member was last considered.
         let mut due = self.connection.accounts.take_differing();
         let own_instance = exchange.peers.discovery.instance();
         let members = exchange.sharers();
-        // In a large swarm, lookups meet new members all the time, which gossip has already reached. So compare only
-        // with members that have returned, unless this node was out of touch.
+        // In a large swarm, lookups meet new members all the time, and gossip has already brought these members up to
+        // date. So compare only with members that have returned, unless this node was out of touch.
         let greets_all = members.len() < ALL_CONNECTED_UP_TO || freshness.is_out_of_touch();
+        // A member has returned if its session began more than a second after this node first met it.
         let has_returned = |member: &Member| member.session_ms > member.met_ms + 1_000;
         for member in members.iter().filter(|member| member.is_ready()) {
             if greeted.get(&member.node) != Some((member.session_ms, own_instance)) {
@@ -123,10 +129,11 @@ impl AccountUpkeep {
             freshness.doubt();
         }
 
-        // Catch up if requests are waiting for that.
+        // If the rows may be stale and requests are waiting for current ones, search for members to catch up with.
         if let Some(doubts) = freshness.pending() {
             match exchange.search().await {
                 Search::Interrupted => return None,
+                // No member answered, perhaps because the secret was replaced. Ask for news of a rotation.
                 Search::Alone => {
                     let secrets = self.connection.running()?.secrets.clone();
                     if let Ok(Some(news)) =

@@ -1,8 +1,9 @@
 //! Finds the latest image that the container engines of the members have under a tag. Such tags are in no ledger (a
 //! node's metadata store), so each pull asks the members.
 //!
-//! The latest build wins. Its builder copies the image into the store with compressed layers, from where it travels
-//! like a pushed image. Members remember the build that they served last, and report it while its builder is away.
+//! Such an image is a *build*, and the member whose engine has it is its *builder*. The latest build wins. Its builder
+//! copies the image into the store with compressed layers, from where it travels like a pushed image. Members remember
+//! the build that they served last, and report it while its builder is away.
 
 pub(crate) mod choice;
 mod records;
@@ -24,7 +25,8 @@ use tokio::sync::oneshot;
 use self::choice::{Build, BuildAnswer, choose};
 use self::records::Records;
 
-/// The time limit for a member that stays responsive: its engine may export the image, and it compresses the layers.
+/// The time limit for a member that stays responsive. It is long because the member may have to export the image from
+/// its engine and compress the layers.
 const ANSWER_MAX: Duration = Duration::from_secs(3600);
 
 /// The maximum number of members to ask among those that have only pulled from the repository.
@@ -51,14 +53,14 @@ impl Builds {
         Arc::new(Self { peers, locator, records: Records::load(state).await, compressor })
     }
 
-    /// See [`dockless_registry::Names::latest_build`].
+    /// Finds the latest build of a tag. See [`dockless_registry::Names::latest_build`].
     pub(crate) async fn latest(
         self: &Arc<Self>,
         repository: &RepositoryName,
         tag: &Tag,
     ) -> Result<LatestBuild, Error> {
         let name = Reference::Tag(tag.clone());
-        // A tag that was pushed, or deleted since, hides the engines of members.
+        // A pushed tag takes precedence over the engines of members, even if the tag has been deleted since.
         let is_pushed = self.peers.registry.stored().view()?.change(repository, &name)?.is_some();
         if is_pushed || self.peers.is_only_member() || self.peers.sharing.settings.is_agent {
             return Ok(LatestBuild::None);
@@ -67,6 +69,7 @@ impl Builds {
         if choose(&answers).is_some() && self.is_in_registry_beside(repository, &name).await {
             return Ok(LatestBuild::None);
         }
+        // Try the builds, the latest first, until one has a manifest that can be served.
         while let Some((node, build)) = choose(&answers) {
             let mut build = Some(build.clone());
             if answers[&node].own == build {
@@ -109,7 +112,7 @@ impl Builds {
         let (own_answer, other_answers) = join(ask(&own), join_all(members.iter().map(ask))).await;
         let mut answers: BTreeMap<_, _> =
             own_answer.into_iter().chain(other_answers.into_iter().flatten()).collect();
-        // The directory may have left out the builder of a stored image.
+        // Also ask the builders of stored images, because the lookup of members may have missed them.
         let stored = answers.values().filter_map(|answer| answer.stored.as_ref()?.builder.parse().ok());
         let mut builders: Vec<NodeId> = stored.collect();
         builders.sort_unstable();
@@ -121,6 +124,7 @@ impl Builds {
             let is_distrusted =
                 known.as_ref().is_some_and(|known| !self.peers.may_resolve(known, repository));
             if is_distrusted || self.peers.departures.has_left(&node) {
+                // An empty answer in the builder's name keeps its stored builds from being chosen.
                 answers.insert(node, BuildAnswer::default());
             } else if let Some(builder) = known.filter(Member::is_reachable) {
                 answers.extend(ask(&builder).await);
@@ -131,7 +135,7 @@ impl Builds {
 
     async fn members_to_ask(&self, repository: &RepositoryName) -> Result<Vec<Member>, Error> {
         let has_members = self.peers.discovery.select(|member| Some(member.is_reachable())).contains(&true);
-        // The holders of a repository without pushes can only have copies of engines' images.
+        // If a repository has no pushes, any member that has some of it must have a copy of an engine's image.
         let has_pushes = !self.peers.registry.stored().view()?.tags(repository, None, 1)?.is_empty();
         if !has_members || !self.locator.may_be_in_engine(repository, !has_pushes) {
             return Ok(Vec::new());
@@ -144,7 +148,7 @@ impl Builds {
         Ok(members)
     }
 
-    /// Asks a member, or this node. `None` if it does not answer, or is of an earlier release.
+    /// Asks a member, or this node. `None` if it does not answer, or runs an earlier release.
     fn ask(
         self: &Arc<Self>,
         member: &Member,
@@ -171,6 +175,7 @@ impl Builds {
             else {
                 return None;
             };
+            // Drop a build that the member reports as its own but that names another builder.
             answer.own.take_if(|own| own.builder != node.to_string());
             answer.failure = answer.failure.map(|failure| format!("{}: {failure}", label(&member)));
             Some(answer)
@@ -233,7 +238,7 @@ impl Builds {
                 .as_ref()
                 .is_some_and(|own| own.image == found.image && own.builder == found.builder);
             if !is_known {
-                // The earlier result tells which layers are compressed already.
+                // Keep the manifest of the earlier build, because it shows which layers are compressed already.
                 let manifest = record.own.take().and_then(|own| own.manifest);
                 record.own = Some(Build { manifest, ..found });
             }
@@ -264,7 +269,8 @@ impl Builds {
         Some(build)
     }
 
-    /// Whether the registry beside this node has a tag, which then takes precedence over the engines of members.
+    /// Whether another registry that runs beside this node has a tag. That tag then takes precedence over the engines
+    /// of members.
     async fn is_in_registry_beside(&self, repository: &RepositoryName, tag: &Reference) -> bool {
         let Some(beside) = self.sources(SourceKind::Beside).pop() else { return false };
         matches!(beside.manifest(&RequestContext::anonymous(repository), tag).await, Ok(Some(_)))

@@ -1,4 +1,8 @@
 //! Connects a node to its swarm, and starts and stops the components (parts) that run while the node is a member.
+//!
+//! Members share a secret. A *rotation* replaces the secret, and may *exclude* members. A *guest* pulls through a swarm
+//! without being a member. An *agent* is a cache in front of other registries. The *ledger* is the node's metadata
+//! store, and *names* are the tags and manifest digests in it.
 
 mod guests;
 mod rollout;
@@ -64,7 +68,9 @@ const FORGET_EVERY: Duration = Duration::from_secs(6 * 3600);
 /// Whether a node knows that its swarm has no other members yet.
 #[derive(PartialEq, Eq)]
 pub(crate) enum JoinKind {
+    /// The node has just created the swarm.
     Founder,
+    /// The node connects to an existing swarm.
     Joiner,
     /// A joiner whose process has just started. Members may have been excluded meanwhile.
     Returner,
@@ -79,17 +85,19 @@ pub(crate) struct Running {
     pub(crate) jobs: Arc<JobOffers>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
+    /// Removes the copies that release 0.3.0 left under short names, such as `you/app` for `docker.io/you/app`.
     pub(crate) leftovers: Arc<Leftovers>,
     pub(crate) replication: Arc<Replication>,
     pub(crate) pieces: Arc<Pieces>,
     pub(crate) downloader: Arc<Downloader>,
     pub(crate) builds: Arc<Builds>,
     pub(crate) reports: Arc<Reports>,
+    /// Counts the repositories that lack replicas.
     pub(crate) safety: Arc<Safety>,
 }
 
 impl Running {
-    /// Saves the members and the departures.
+    /// Saves the list of members, and the list of those that have left.
     pub(crate) async fn save_members(&self, state: &State) -> io::Result<()> {
         state.save("departed", &self.peers.departures.departed()).await?;
         state.keep_members(&self.peers.discovery.members()).await
@@ -117,8 +125,9 @@ pub(crate) struct Connection {
     pub(crate) guests: OnceLock<mpsc::Sender<dockless_transport::GuestStream>>,
     /// Set if this node is a guest itself.
     pub(crate) guest: OnceLock<Arc<Guest>>,
-    /// Set if the node does not use libp2p.
+    /// Starts another transport. Set only if the node does not use libp2p.
     pub(crate) links: OnceLock<Arc<StartLinks>>,
+    /// The registry, and the sources (such as container engines) whose images this node offers to members.
     pub(crate) registry: OnceLock<(InternalRegistry, Vec<Arc<dyn Source>>)>,
     running: RwLock<Option<(Arc<Running>, ShutdownTrigger)>>,
     /// Held while the membership changes.
@@ -129,7 +138,7 @@ pub(crate) struct Connection {
     pub(crate) is_member: AtomicBool,
     /// The hash of the settings of the registry in the configuration.
     pub(crate) rules_hash: Arc<AtomicU64>,
-    /// The mirrored registries, as the other members were told.
+    /// The mirrored registries, as last announced to the other members.
     upstreams: Mutex<Vec<String>>,
     /// How often this process has switched to a new secret.
     pub(crate) rotations: Arc<AtomicU64>,
@@ -246,6 +255,7 @@ impl Connection {
             former_secret.excluded.clone_from(&excluded);
         }
         let generation = Arc::new(Mutex::new(generation));
+        // A restarted node with remembered members has yet to confirm that its secret is still current.
         let is_confirmed = watch::Sender::new(join_kind != JoinKind::Returner || remembered.is_empty());
 
         // Describe this node to the members, and open the port.
@@ -354,6 +364,7 @@ impl Connection {
         self.runtime.spawn("connections of members", async move {
             while let Some(mut stream) = incoming.next().await {
                 let rotations = rotations.clone();
+                // A connection expires as soon as the secret is replaced.
                 let has_expired = move || rotations.load(Ordering::SeqCst) != opened_at;
                 stream.stream =
                     Box::new(ExpiringStream { unread: Bytes::new(), stream: stream.stream, has_expired });
@@ -373,7 +384,7 @@ impl Connection {
         });
     }
 
-    /// Builds the parts of a member on each other, and starts their background tasks.
+    /// Builds the parts of a member in the order of their dependencies, and starts their background tasks.
     async fn start_parts(&self, secrets: SecretWatch, is_pure_cache: bool) -> Running {
         let token = secrets.token.clone();
         let peers = secrets.peers.clone();
@@ -440,7 +451,7 @@ impl Connection {
         }
     }
 
-    /// Sends heartbeats while the node is in a swarm, and replaces its key if it is a clone.
+    /// Sends heartbeats while the node is in a swarm, and replaces the node's key if another member has the same key.
     pub(crate) async fn send_heartbeats(self: Arc<Self>) {
         for round in 0.. {
             self.runtime.clock.sleep(HEARTBEAT_EVERY).await;
@@ -494,7 +505,7 @@ impl Connection {
         self.reconnect(token).await
     }
 
-    /// Connects again after [`Connection::stop`]. If that fails, as on a full disk, the `Rotator` repeats it.
+    /// Connects again after [`Connection::stop`]. If that fails, as on a full disk, the `Rotator` tries again.
     pub(crate) async fn reconnect(&self, token: Token) -> Result<(), SwarmError> {
         let result = self.run(token.clone(), JoinKind::Joiner).await;
         if let Err(error) = &result {
@@ -570,13 +581,14 @@ impl Connection {
     }
 }
 
-/// Saves the list of members while the node is in the swarm, and deletes old pieces.
+/// Saves the list of members while the node is in the swarm, and deletes the old pieces of partly received blobs.
 async fn keep_saving_members(running: Arc<Running>, state: State) {
     let mut written = Vec::new();
     loop {
         let mut changes = running.peers.discovery.changes();
         let members = running.peers.discovery.members();
-        // Compare `seen_ms` by the hour, so that the saved time stays roughly current without a write in every round.
+        // Compare `seen_ms` by the hour, so that the saved time stays roughly current although the file is not written
+        // in every round.
         let current: Vec<_> = members
             .into_iter()
             .map(|member| {
@@ -601,7 +613,7 @@ async fn keep_saving_members(running: Arc<Running>, state: State) {
         running.pieces.clear().await;
         // A change or the time limit both start the next round.
         let _ = timeout(&*running.peers.runtime.clock, REMEMBER_EVERY, changes.changed()).await;
-        // The first member is saved at once: without it, a node that restarts takes itself for the whole swarm.
+        // The first member is saved at once: without it, a node that restarts would assume that it is the only member.
         let is_first = match &running.peers.discovery.members()[..] {
             [member] => written.is_empty() && !member.addresses.is_empty(),
             _ => false,
@@ -623,8 +635,8 @@ async fn forget_old_deletions(peers: Arc<Peers>) {
     }
 }
 
-/// The shortest id prefix that selects a member, which is what the status shows. A shorter prefix could be the name of
-/// another machine, such as `db`.
+/// The shortest id prefix that selects a member. The status output shows this many digits. A shorter prefix could be
+/// the name of another machine, such as `db`.
 const ID_DIGITS_MIN: usize = 8;
 
 /// The one member with this name, or else with an id that begins with this text.

@@ -1,5 +1,9 @@
-//! This node's directory, which lists who has, changes and reads the repositories whose keys are close to the node's
-//! id. It answers the lookups of other members, and hands entries over to members that are closer.
+//! This node's directory: its part of the swarm's distributed index of repositories. It covers the repositories whose
+//! keys are close to the node's id, answers lookups, and hands entries over to members that are closer.
+//!
+//! An entry lists a repository's *holders* (members that have some of it), writers and readers. A holder's *claim* says
+//! what it has, such as a replica. A *lease* lets a member serve a tag for a while without asking the replica holders.
+//! A member is *idle* if its connection was closed because it was unused.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,16 +22,17 @@ use crate::compat;
 use crate::message::Request;
 use crate::wire::{HandedClaim, Hint, LookupAnswer, position};
 
-/// The number of closer members in an answer.
+/// The number of members close to the repository that an answer names as the next ones to ask.
 const HINTS: usize = 8;
 
-/// The number of claims in one request: at most some 500 KiB.
+/// The number of claims in one handover request, which then takes at most about 500 KiB.
 const HANDED_AT_ONCE: usize = 1_000;
 
-/// The time limit for one such request.
+/// The time limit for one handover request.
 const HANDED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether a member may keep a directory. An idle member counts: after a restart of this node, its protocol is unknown.
+/// Whether a member may keep a directory. An idle member is assumed to keep one, because after a restart this node does
+/// not know that member's protocol version.
 pub(super) fn keeps_directory(member: &Member) -> bool {
     member.is_reachable() && !member.is_cache && (compat::has_directories(member) || member.idle)
 }
@@ -77,7 +82,7 @@ impl Locator {
         (listing, away)
     }
 
-    /// The members that may be changing names of a repository, except this node.
+    /// The members that may be changing tags or manifests of a repository, except this node.
     pub fn writers(&self, repository: &RepositoryName) -> BTreeSet<NodeId> {
         let key = position(repository);
         let now = self.peers.runtime.clock.monotonic();
@@ -85,7 +90,7 @@ impl Locator {
         writers.into_iter().filter(|writer| *writer != self.peers.discovery.id()).collect()
     }
 
-    /// Records that a member is about to change a name, if that is a tag.
+    /// Records that a member is about to change a tag. Does nothing if `name` is a digest.
     pub fn announce(&self, repository: &RepositoryName, name: &Reference, node: NodeId) {
         if let Reference::Tag(tag) = name {
             let announcement = Stamp { time_ms: self.peers.runtime.clock.unix_ms(), node };
@@ -105,7 +110,8 @@ impl Locator {
         is_present.then_some(announcement)
     }
 
-    /// After a change, the time until which other members may still serve the old tags under a lease.
+    /// The time until which other members may still serve old tags under a lease, if a change is made now. `None` if no
+    /// lease can be running.
     pub fn leased_until(&self, repository: &RepositoryName) -> Option<Duration> {
         let key = position(repository);
         let now = self.peers.runtime.clock.monotonic();
@@ -117,13 +123,13 @@ impl Locator {
         self.directory.lock().note_leases(position(repository), repository, at);
     }
 
-    /// Whether so many members read a repository here that this node should hold a lease for them.
+    /// Whether enough members read a repository through this node that it should hold a lease on their behalf.
     pub fn has_many_readers(&self, repository: &RepositoryName, now: Duration) -> bool {
         let members = self.peers.discovery.select(|_| Some(())).len();
         self.directory.lock().has_many_readers(position(repository), repository, members, now)
     }
 
-    /// The part of an answer that serves the lookup of a member.
+    /// Records the lookup of `asker`, and returns the directory's part of the answer.
     pub fn entry_for(&self, asker: &Member, repository: &RepositoryName, request: &Request) -> LookupAnswer {
         let query = Query {
             claim: request.get("claim").and_then(|claim| serde_json::from_value(claim.into()).ok()),
@@ -151,17 +157,19 @@ impl Locator {
         }
     }
 
-    /// The members close to a repository, unless the asker knows them.
+    /// The members close to a repository, unless the asker's checksum shows that it knows them already.
     fn closer_members(&self, asker: &Member, key: Position, request: &Request) -> Vec<NodeId> {
         let members = self.directory_members();
         let count = match request.get("closest").and_then(|text| text.parse::<u64>().ok()) {
+            // The asker wants all members from which replica holders are chosen.
             _ if request.get("window").is_some() => WINDOW,
             Some(asker_checksum) if checksum(key, &members) == asker_checksum => 0,
             _ => HINTS,
         };
         let mut nodes = closest(key, members.into_iter(), count);
         if asker.accounts {
-            // An asker with accounts trusts only the directories of members with accounts, so add the closest of those.
+            // An asker that requires logins trusts only the directories of members that do too, so add the closest such
+            // members.
             let trusted = self.peers.discovery.select(|member| {
                 (keeps_directory(member) && member.accounts).then_some((member.node, member.position))
             });
@@ -178,6 +186,7 @@ impl Locator {
         let mut neighbours = self.peers.discovery.select(|member| {
             keeps_directory(member).then_some((member.node, member.position, member.session_ms))
         });
+        // The third value reveals restarts of a member, so for this node it is a constant.
         neighbours.push((self.peers.discovery.id(), self.peers.position, 0));
         neighbours.sort_unstable_by_key(|(_, position, _)| self.peers.position.distance(*position));
         neighbours.truncate(NEIGHBOURS + 1);
@@ -185,7 +194,7 @@ impl Locator {
     }
 
     /// Passes claims to the members that have become responsible for them. Distant holders would not notice the change,
-    /// and so would not register again.
+    /// so they would not register their claims with these members.
     pub(super) fn hand_over_claims(self: &Arc<Self>, before: &[Neighbour], after: &[Neighbour]) {
         let handovers = self.directory.lock().handovers(before, after, self.peers.runtime.clock.monotonic());
         for (node, mut claims) in handovers {
@@ -193,7 +202,8 @@ impl Locator {
             self.peers.spawn("hand over a directory", async move {
                 let Some(member) = locator.peers.discovery.reach(&node).await else { return };
                 let peers = &locator.peers;
-                // Drop the claims of holders that have left: a new member may not know that, and would wait for them.
+                // Drop the claims of holders that have left: a new member may not know that they have left, and would
+                // wait for them.
                 let is_gone = |node| peers.discovery.member(&node).is_none() && peers.departures.has_left(&node);
                 claims.retain(|claim| peers.sharing.may_read(Some(&member), &claim.name) && !is_gone(claim.holder));
                 for claims in claims.chunks(HANDED_AT_ONCE) {
@@ -212,7 +222,7 @@ impl Locator {
         }
     }
 
-    /// Handles `POST /peer/v1/directory`.
+    /// Handles `POST /peer/v1/directory`: stores the claims that another member hands over.
     pub fn inherit_claims(&self, sender: Option<&Member>, claims: Vec<HandedClaim>) {
         for HandedClaim { repository, holder, claim, left_ms } in claims {
             let Ok(holder) = holder.parse() else { continue };

@@ -1,4 +1,10 @@
 //! Chooses the members to ask for content of a repository. The holders, which have some of its content, come first.
+//!
+//! A *lookup* finds the holders in the *directory*, the swarm's distributed index of repositories. A holder's *claim*
+//! says what it has: from the weakest to the strongest, a pulled copy, images of a container engine, some of the blobs,
+//! a replica, or changes of its own. The *likeliest* member is the one that was last seen with content of the
+//! repository. A repository is *hot* if many members read it. They then share a *lease*, which lets them reuse an
+//! answer for a while.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +26,7 @@ use super::lookup::LookupRequest;
 use crate::locator::provider_records;
 use crate::wire::{NodeStatus, position};
 
-/// How long the holders that a lookup has found are asked before a new lookup is made.
+/// How long the holders that a lookup has found are used, before a new lookup is needed.
 const KNOWN_FOR: Duration = Duration::from_secs(60);
 
 /// The number of repositories whose holders are remembered.
@@ -29,9 +35,11 @@ const REMEMBERED_MAX: usize = 2_000;
 /// How long only the likeliest member is asked, before all others are.
 pub const ASKED_ALONE_FOR: Duration = Duration::from_millis(200);
 
-/// From this number of members on, the likeliest member is asked alone for longer. A rollout keeps it busy, and without
-/// the wait, all members would connect to each other.
+/// With at least this many candidates, the likeliest member is asked alone for longer.
+///
+/// When many nodes pull at once, that member is busy, and without the wait all members would connect to each other.
 pub const MANY_MEMBERS: usize = 6;
+/// Replaces `ASKED_ALONE_FOR` if there are at least `MANY_MEMBERS` candidates.
 const AMONG_MANY_ALONE_FOR: Duration = Duration::from_secs(1);
 
 /// How long only the likeliest member is asked when there are `members` candidates.
@@ -43,7 +51,8 @@ pub fn asked_alone_for(members: usize) -> Duration {
 /// How long the members of one stage of a search are asked before those of the next.
 const STAGE_ALONE_FOR: Duration = Duration::from_secs(2);
 
-/// The shorter wait if a member of the stage is unresponsive, or if a working upstream registry is the alternative.
+/// Replaces `STAGE_ALONE_FOR` if a member of the stage is unresponsive, or if a working upstream registry is the
+/// alternative.
 const DOUBTFUL_ALONE_FOR: Duration = Duration::from_millis(300);
 
 /// The result of the last lookup of each repository, and when it began.
@@ -147,8 +156,8 @@ impl Search<'_> {
     /// The next members to ask; `None` if there are no more.
     async fn next(&mut self) -> Option<Vec<Member>> {
         let Self { locator, repository, is_expected, .. } = *self;
-        // For unexpected content, skip members that have only pulled: they have nothing that the replica holders do not
-        // know.
+        // For unexpected content, skip members that have only pulled: the replica holders know everything that such
+        // members have. `None` admits every claim.
         let weakest_claim = (!is_expected).then_some(Claim::Engine);
         loop {
             let (mut members, next) = match self.next {
@@ -182,7 +191,8 @@ impl Locator {
         self.likeliest.insert(repository.clone(), node);
     }
 
-    /// As [`Locator::has_content`], for a member that may have no layers. It does not replace a recorded member.
+    /// As [`Locator::has_content`], for a member that may have no layers. It has no effect if the repository already
+    /// has a likeliest member.
     pub fn has_manifest(&self, node: NodeId, repository: &RepositoryName) {
         self.likeliest.get_or_insert_with(repository, 0, || node);
     }
@@ -194,8 +204,8 @@ impl Locator {
         members.iter().find(|member| member.node == node && member.is_reachable())
     }
 
-    /// Begins a search for a digest or tag. `is_expected` means that something refers to the content, which is not so
-    /// for most digests that clients check before they push.
+    /// Begins a search for a digest or tag. `is_expected` means that something refers to the content, which is usually
+    /// false for the digests that clients check before a push.
     pub fn search<'a>(&'a self, repository: &'a RepositoryName, is_expected: bool) -> Search<'a> {
         Search { locator: self, repository, is_expected, next: SearchStage::Known, asked: BTreeSet::new() }
     }
@@ -205,12 +215,13 @@ impl Locator {
         self.listed_holders(repository, None).await
     }
 
-    /// Members that may have tags or referrers of a repository that the others lack.
+    /// Members that may have tags or referrers of a repository that other members lack.
     pub async fn sources_of_names(&self, repository: &RepositoryName) -> Vec<Member> {
         self.listed_holders(repository, Some(Claim::Engine)).await
     }
 
-    /// The members that say that they have a replica of a repository, nearest first, and then its writers.
+    /// The members that say that they have a replica of a repository, nearest first, and then those that have changed
+    /// it. Members that have stopped responding come last.
     pub async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId> {
         let found = self.locate(repository).await;
         let claimed = |claim: Claim| {
@@ -223,7 +234,8 @@ impl Locator {
         members.iter().map(|member| member.node).collect()
     }
 
-    /// Whether the last lookup has found that a member offers a repository from an engine or the registry beside it.
+    /// Whether the last lookup has found that a member offers a repository from an engine or from another registry that
+    /// runs beside the member.
     pub fn offers_from_engine(&self, node: &NodeId, repository: &RepositoryName) -> bool {
         let found = self.located_within(repository, KNOWN_FOR);
         found.is_some_and(|found| found.holders.get(node) == Some(&Claim::Engine))
@@ -258,12 +270,12 @@ impl Locator {
         self.located.0.insert(repository.clone(), (begun, Arc::new(found.clone())));
     }
 
-    /// Whether the last lookup of a repository found so many readers that this node need not add to them.
+    /// Whether the last lookup of a repository showed that it is hot: it has many readers already, or a lease.
     pub(super) fn is_hot(&self, repository: &RepositoryName) -> bool {
         self.located.0.get(repository).is_some_and(|(_, found)| found.is_hot || found.lease.is_some())
     }
 
-    /// Whether a member that has nothing of a repository answered its last lookup.
+    /// Whether the last lookup of a repository was answered by a member that is not one of its holders.
     pub fn was_answered(&self, repository: &RepositoryName) -> bool {
         let found = self.located_within(repository, KNOWN_FOR);
         found.is_some_and(|found| found.answered.iter().any(|node| !found.holders.contains_key(node)))
@@ -283,10 +295,11 @@ impl Locator {
         (self.peers.runtime.clock.monotonic() < at + age).then_some(found)
     }
 
+    /// The members that may have content, as far as this node knows without a new lookup.
     async fn known_holders(&self, repository: &RepositoryName, weakest_claim: Option<Claim>) -> Vec<Member> {
         let senders = self.replicas.senders(repository);
         match self.located_within(repository, KNOWN_FOR) {
-            // The replica holders of a hot repository are spared as long as its other readers can serve.
+            // For a hot repository, ask its other readers first, to keep load off the replica holders.
             Some(found) if found.lease.is_some() && weakest_claim.is_none() => {
                 self.members_of(found.readers.iter().chain(&found.answered).copied().collect())
             }
@@ -295,6 +308,7 @@ impl Locator {
         }
     }
 
+    /// Looks up the holders of a repository, or reuses a very recent result.
     async fn locate(&self, repository: &RepositoryName) -> Arc<Findings> {
         if let Some(found) = self.located_within(repository, ANSWERS_REUSED_FOR)
             && found.lease.is_none()
@@ -305,9 +319,11 @@ impl Locator {
         Arc::new(self.look_up(request).await.found)
     }
 
+    /// The members that may have content, according to a current lookup.
     async fn listed_holders(&self, repository: &RepositoryName, weakest_claim: Option<Claim>) -> Vec<Member> {
         let found = self.locate(repository).await;
         let mut members = self.holders_in(repository, &found, weakest_claim).await;
+        // Too many members are missing from the directory to ask them all, so search Kademlia provider records.
         if self.unregistered(|_| false).len() > ASKED_MAX {
             let mut providers = provider_records::find(&self.peers, repository).await;
             providers.retain(|node| members.iter().all(|member| member.node != *node));
@@ -336,7 +352,7 @@ impl Locator {
         nodes.extend(self.replicas.senders(repository).into_iter().chain(self.likeliest.get(repository)));
         let unlisted = self.unregistered(|status| status.has_engines);
         nodes.extend(closest(position(repository), unlisted.into_iter(), ASKED_MAX));
-        // A silent holder is worth waiting for if there is no other.
+        // Drop members that have stopped responding, but keep such a holder if there is no other holder.
         let silent = self.peers.statuses.silent();
         let has_other = claimed.iter().any(|node| !silent.contains(node))
             || self.claim(repository) >= Some(Claim::Replica);
@@ -365,8 +381,9 @@ impl Locator {
         members
     }
 
-    /// The connected members that have not reported all their claims as registered, and those for which
-    /// `is_also_wanted` is true. Members of earlier releases never report that.
+    /// The connected members whose content the directory may not list, and those for which `is_also_wanted` is true.
+    ///
+    /// A member reports when it has registered all its claims. Members of earlier releases never do.
     pub(super) fn unregistered(
         &self,
         is_also_wanted: impl Fn(NodeStatus) -> bool,

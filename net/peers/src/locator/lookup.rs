@@ -1,5 +1,10 @@
 //! Runs a [`Lookup`], which finds the members that have a repository: sends its requests, and collects the changes of
 //! tags and manifests (*names*) that those members know.
+//!
+//! The lookup asks the members closest to the repository for their *directory* entry, which lists the *holders*
+//! (members that have some of the repository) and the writers. A holder's *claim* says what it has, such as a replica.
+//! A *lease* lets a member answer for a tag for a while without asking the replica holders. The *ledger* is a node's
+//! metadata store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,14 +34,16 @@ use crate::wire::{Hint, LookupAnswer, position};
 /// How long a member may take before another one is asked in its place. On a LAN it answers in a millisecond.
 const ANSWER_USUALLY: Duration = Duration::from_millis(500);
 
-/// The same for a member that must be connected first, which takes six round trips.
+/// Replaces `ANSWER_USUALLY` for a member that must be connected first, which takes six round trips.
 const CONNECTED_USUALLY: Duration = Duration::from_millis(1_500);
 
-/// How long a lookup waits for a member that it needs, such as a writer. Lists of signatures wait as long.
+/// How long a lookup waits for a member that it needs, such as a writer. Requests for lists of signatures have the same
+/// limit.
 pub const LOOKUP_ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// The shorter limit for a read, if the member has left `MISSES_MAX` requests in a row unanswered.
+/// Replaces `LOOKUP_ANSWER_MAX` for a read, if the member has left `MISSES_MAX` requests in a row unanswered.
 const WITHHELD_ANSWER_MAX: Duration = Duration::from_secs(1);
+/// After this many unanswered requests in a row, a member counts as withholding its answers.
 const MISSES_MAX: u32 = 2;
 
 /// The time limit for a lookup: several steps across the world, each with new connections.
@@ -52,7 +59,8 @@ pub struct LookupRequest<'a> {
     pub purpose: Purpose,
     /// Whether to ask for a lease.
     pub leasing: Leasing,
-    /// The position up to which each member's changes are merged already, so that the member sends only later ones.
+    /// For each member, the ledger index up to which this node has merged its changes. The member sends only later
+    /// ones.
     pub merged: Option<&'a Positions>,
 }
 
@@ -87,9 +95,9 @@ pub struct Outcome {
     pub positions: Vec<(Member, u64)>,
     /// The members that have more names than fit into one answer.
     pub unfinished: Vec<Member>,
-    /// The member that last announced a change of the first name.
+    /// The member that last announced a change of the first requested name.
     pub writer: Option<NodeId>,
-    /// Whether a member reported that the holders may be away.
+    /// Whether a member reported that it has lost members that may be the only holders.
     pub holders_away: bool,
     /// The largest number of storage members that a responding member reaches.
     pub swarm_size: usize,
@@ -187,15 +195,16 @@ impl Locator {
         if self.needs_window(subject) {
             self.connect_to_replica_holders(repository, &closer_members).await;
         }
-        // Only readers are notified of the next writer, so only the results of reads are cached.
+        // Cache only the results of reads, because only readers are notified when the next change begins.
         if matches!(purpose, Purpose::Read | Purpose::Locate) {
             self.note_holders(repository, &outcome.found, begun);
         }
         outcome
     }
 
-    /// Whether the lookup must ask for the placement window: the members from which replica holders are chosen. That
-    /// is so if the holders may be other members than those that a lookup meets anyway.
+    /// Whether the lookup must ask for the placement window: the members from which replica holders are chosen.
+    ///
+    /// The window is needed if the replica holders may differ from the members that a lookup meets anyway.
     fn needs_window(&self, subject: LookupRequest<'_>) -> bool {
         let settings = &self.peers.sharing.settings;
         matches!(subject.purpose, Purpose::Change | Purpose::Register)
@@ -204,8 +213,8 @@ impl Locator {
                 || self.replicas.is_spread(subject.repository))
     }
 
-    /// The query parameters of a lookup. A member with the same `checksum` of the closest members omits them from its
-    /// answer.
+    /// The query parameters of a lookup. `checksum` covers the closest members that this node knows. A member that
+    /// computes the same checksum does not name these members in its answer.
     fn parameters(&self, subject: LookupRequest<'_>, checksum: Option<u64>) -> String {
         let purpose = match subject.purpose {
             Purpose::Read => "read",
@@ -223,7 +232,8 @@ impl Locator {
         format!("&lookup={purpose}{closest}{leasing}{window}")
     }
 
-    /// Consults the directory of this node. Also returns the members that the lookup passes over.
+    /// Creates the lookup, with this node's own directory entry as the first reply. Also returns the members that the
+    /// lookup avoids because they are silent or lost.
     async fn begin_lookup(
         &self,
         subject: LookupRequest<'_>,
@@ -241,8 +251,10 @@ impl Locator {
             wants_lease: matches!(leasing, Leasing::Renews(_)),
         };
         let (listing, away) = self.consult(repository, own_id, query);
+        // Whether this node's directory is complete enough that even an empty entry counts as an answer.
         let counts = purpose == Purpose::Register || self.peers.own_status(None).is_established;
-        // The claim that a change registers is not true yet, so this node's own reply uses its current claim.
+        // A change registers a claim that becomes true only after the change, so this node's own reply uses its current
+        // claim.
         let claim = if purpose == Purpose::Change { self.claim(repository) } else { claim };
         let tag = subject.read_tag();
         let announcement = tag.and_then(|tag| self.announcement(repository, tag));
@@ -250,7 +262,8 @@ impl Locator {
             tag.and_then(|tag| self.peers.registry.stored().view().ok()?.change(repository, tag).ok()?);
         let change = change.map(|change| change.stamp);
         let reply = Reply { counts, claim, listing, away, change, announcement, ..Reply::default() };
-        // Include members that were just lost: they tell the lookup that the directory entry may be gone with them.
+        // Include members that were just lost: their absence shows the lookup that the directory entry may have been
+        // lost with them.
         let now_ms = self.peers.runtime.clock.unix_ms();
         let noticed_ms = NOTICED_WITHIN.as_millis() as u64;
         let lost = self.peers.discovery.select(|member| {
@@ -264,10 +277,12 @@ impl Locator {
         for node in &avoided {
             lookup.avoid(*node);
         }
+        // Only a lookup of a single name can use a lease.
         if let Some([_]) = names {
             lookup.accept_leases(leasing);
         }
         if subject.reads_names() {
+            // Also ask members whose names the directory may not list.
             let unregistered = self.unregistered(|_| false);
             if unregistered.len() > ASKED_MAX {
                 lookup.include(provider_records::find(&self.peers, repository).await.into_iter());
@@ -329,7 +344,8 @@ impl Locator {
             let now_ms = self.peers.runtime.clock.unix_ms();
             let stamps =
                 answer.changes.iter().filter(|change| change.name == *tag).map(|change| change.stamp);
-            // A change from the future is not merged, so it must not pass for the announced one.
+            // Ignore a change with a future timestamp. It is not merged, so it must not be mistaken for the change that
+            // a writer has announced.
             let latest = stamps.max()?;
             let is_plausible =
                 latest.time_ms <= now_ms || latest.time_ms <= self.peers.newest_plausible().as_ms();
@@ -367,7 +383,7 @@ impl Locator {
             .take(2 * ASKED_MAX)
             .filter_map(|(hint, claim)| Some((introduce(hint)?, claim)));
         let mut closer = introduce_all(closer);
-        // Drop hints at members that are known to be lost: this node redials them separately.
+        // Drop members that are known to be unreachable, because this node redials them separately.
         closer.retain(|node| {
             avoided.contains(node)
                 || self.peers.discovery.member(node).is_none_or(|known| known.is_reachable())

@@ -1,4 +1,6 @@
 //! Ranks the members to decide which of them keep the replicas of a repository (its replica holders).
+//!
+//! A large repository is *spread*: its blobs are divided into parts, and each part has its own replica holders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +20,13 @@ const SAMPLE: usize = 64;
 
 /// The orders in which members become replica holders of a repository.
 pub struct Placement {
-    /// The replica holders of the whole repository. If its blobs are spread over more members, these hold only its tags
-    /// and manifests.
+    /// The replica holders of the whole repository. If its blobs are spread over more members, the first members of
+    /// this ranking hold only its tags and manifests.
     pub ranking: Ranking,
     /// The replica holders of each part of the blobs; empty unless the repository is spread.
     pub parts: Vec<(Parts, Vec<NodeId>)>,
-    /// The member that has changed the repository, if there is only one. Without replication, the latest writer.
+    /// The member that has changed the repository, if there is only one. Without replication, this is the member that
+    /// changed it last.
     pub writer: Option<NodeId>,
 }
 
@@ -31,11 +34,12 @@ pub struct Placement {
 pub type Members = BTreeMap<NodeId, Member>;
 
 impl Locator {
-    /// The storage members that answer, or did until recently, so that their replicas need no replacement. A member
-    /// that has gone silent is shown as disconnected.
+    /// The storage members whose replicas need no replacement, because these members answer or did so until recently. A
+    /// member that has stopped responding is marked as disconnected.
     pub fn present(&self) -> Members {
         let now_ms = self.peers.runtime.clock.unix_ms();
         let silent = self.peers.statuses.silent();
+        // A node that is leaving the swarm does not wait for absent members to return.
         let absent_after =
             if self.replicas.is_leaving() { 0 } else { self.peers.sharing.settings.absent_after.as_millis() };
         let mut members = self.peers.discovery.select(|member| (!member.is_cache).then(|| member.clone()));
@@ -61,12 +65,14 @@ impl Locator {
             changes.extend(view.change(repository, &Reference::Digest(digest))?);
         }
         let writer = changes.iter().map(|change| change.stamp).max().map(|stamp| stamp.node);
-        // Prefer no writer if there are several: each would receive the whole repository in turn.
+        // If there are several writers, favour none of them in the ranking: otherwise each would receive the whole
+        // repository in turn.
         let writer = writer.filter(|writer| {
             self.peers.sharing.settings.copies == 1
                 || changes.iter().all(|change| change.stamp.node == *writer)
         });
         let readers = members.values().filter(|member| self.peers.sharing.may_read(Some(member), repository));
+        // A member that is short of space (crowded) is not penalized if it has the repository already.
         let holders = &self.last_holders(repository) | &self.replicas.confirmed_holders(repository);
         let candidates = readers.map(|member| Candidate {
             node: member.node,
@@ -89,7 +95,8 @@ impl Locator {
         Ok(Placement { ranking: placement::rank(key, writer, candidates), parts, writer })
     }
 
-    /// Connects to the members among `named`, from a lookup, that may become replica holders of a repository.
+    /// Connects to those of the `named` members that may become replica holders of a repository. `named` comes from the
+    /// answers to a lookup.
     pub(super) async fn connect_to_replica_holders(&self, repository: &RepositoryName, named: &[NodeId]) {
         let mut members = self.present();
         let new: BTreeSet<NodeId> =
@@ -103,7 +110,7 @@ impl Locator {
         }
         let Ok(Placement { ranking, parts, .. }) = self.placement(repository, &members) else { return };
         let holder_count = if parts.is_empty() { self.peers.sharing.settings.copies } else { WINDOW };
-        // One more, in case a replica holder refuses or the writer is not known yet.
+        // Take one extra member, in case a replica holder refuses or the writer is not known yet.
         let best_ranked = ranking.nodes.iter().take(holder_count + 1);
         join_all(best_ranked.filter(|node| new.contains(node)).map(|node| self.peers.discovery.reach(node)))
             .await;

@@ -1,5 +1,5 @@
-//! Remembers up to which command of another member's ledger this node has merged a repository, so that the member sends
-//! only newer changes.
+//! Remembers how far this node has merged each member's changes of a repository, so that the member sends only newer
+//! changes. A position is an index into the member's ledger, the log of its metadata changes.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 /// The maximum number of positions. If there are more, all are forgotten, and members send everything once more.
 const POSITIONS_MAX: usize = 100_000;
 
-/// A ledger index. It is valid for one session of the member: after a restore from a backup, indexes are used again.
+/// A ledger index. It is valid for one session, that is, until the member restarts or returns: a member that was
+/// restored from a backup reuses indexes.
 #[derive(Clone, Copy)]
 struct Position {
     session_ms: u64,
@@ -23,7 +24,7 @@ struct Position {
 pub struct Positions(Mutex<HashMap<(RepositoryName, NodeId), Position>>);
 
 impl Positions {
-    /// Up to where the changes of a member are merged, in its current session.
+    /// The index up to which a member's changes are merged; `None` if none was recorded in its current session.
     pub fn find(&self, member: &Member, repository: &RepositoryName) -> Option<u64> {
         let position = *self.0.lock().get(&(repository.clone(), member.node))?;
         (position.session_ms == member.session_ms).then_some(position.index)

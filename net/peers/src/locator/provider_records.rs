@@ -1,5 +1,5 @@
-//! Kademlia provider records, by which releases without directories announce and find the repositories of a large
-//! swarm.
+//! Announces and finds repositories through Kademlia provider records, for compatibility. Earlier releases rely on
+//! these records in a large swarm, because they lack the directories in which current releases look up repositories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,12 +13,15 @@ use dockless_transport::{DIRECTORIES, Member};
 use crate::peers::Peers;
 use crate::wire::key_of;
 
-/// The swarm size from which records are announced. Earlier releases ask all members up to twice this size; the margin
-/// is for members that know more members than this node.
+/// Records are announced only in a swarm of at least this size.
+///
+/// Earlier releases need no records up to twice this size, because they ask all members. The margin covers members that
+/// know more of the swarm than this node does.
 const MEMBERS_MIN: usize = 16;
 
-/// The time limit for a lookup of provider records, and the number of providers that are asked.
+/// The time limit for a lookup of provider records.
 const PROVIDERS_WITHIN: Duration = Duration::from_millis(300);
+/// The maximum number of providers that a lookup returns.
 const PROVIDERS_MAX: usize = 12;
 
 /// How often the node looks for new repositories.
@@ -27,7 +30,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// The time after which an announcement is repeated: half of its validity.
 const REPEATED_AFTER: Duration = Duration::from_secs(12 * 3600);
 
-/// The time between two announcements, each of which sends requests to some 20 members. At this rate, 100,000
+/// The time between two announcements, each of which sends requests to about 20 members. At this rate, 100,000
 /// repositories take three hours.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -78,7 +81,7 @@ pub(crate) async fn find(peers: &Peers, repository: &RepositoryName) -> Vec<Node
     nodes
 }
 
-/// Whether a member is connected whose release finds holders by Kademlia provider records.
+/// Whether a member is connected whose release finds repositories through Kademlia provider records.
 fn has_earlier_releases(peers: &Peers) -> bool {
     let is_earlier = |member: &Member| member.connected && (1..DIRECTORIES).contains(&member.protocol);
     !peers.discovery.select(|member| is_earlier(member).then_some(())).is_empty()

@@ -1,5 +1,7 @@
-//! Protects the tags and manifests (*names*) that this node has brought into its swarm when it joined. Earlier
-//! deletions in the swarm were not meant for them, and must not remove them.
+//! Protects the tags and manifests (*names*) that this node already had when it joined its swarm (*brought* names).
+//! Earlier deletions in the swarm were not meant for these names, and must not remove them.
+//!
+//! Each change of a name has a timestamp (*stamp*), and the later change wins. A change without a target is a deletion.
 
 use dockless_meta::{NameChange, NewStamp, Restamp, View};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -16,8 +18,8 @@ pub(super) struct Rivals {
 }
 
 impl Peers {
-    /// Before `changes` are merged, stamps brought names later than the swarm's deletions of them. Returns the tags on
-    /// which this node and the swarm disagree.
+    /// Before `changes` are merged, gives each brought name a stamp just after the swarm's deletion of that name.
+    /// Returns the tags on which this node and the swarm disagree.
     pub(super) async fn protect_brought(
         &self,
         repository: &RepositoryName,
@@ -28,6 +30,7 @@ impl Peers {
         let joined_ms = self.join.record().joined_ms;
         let mut rivals = Vec::new();
         let mut restamps = Vec::new();
+        // Once a member has been asked about the repository, only changes from before the join are examined.
         for change in changes.iter().filter(|change| !was_asked || change.stamp.time_ms < joined_ms) {
             let own_change = view.change(repository, &change.name)?;
             if change.stamp.node == self.discovery.id()
@@ -53,7 +56,7 @@ impl Peers {
             }
         }
         drop(view);
-        // Of several deletions of a name, the latest counts.
+        // Sort the latest first: if a name has several deletions, the latest one counts.
         restamps.sort_by_key(|restamp| {
             std::cmp::Reverse(if let NewStamp::Brought(time_ms) = restamp.to { time_ms } else { 0 })
         });
@@ -61,8 +64,10 @@ impl Peers {
         Ok(rivals)
     }
 
+    /// Whether this node has brought the name that `change` is about. `own` is this node's latest change of that name.
     fn has_brought(&self, view: &View, change: &NameChange, own: Option<&NameChange>) -> Result<bool, Error> {
         Ok(match (&change.name, own) {
+            // A stored manifest without a recorded change is brought, unless the node has rejoined its former swarm.
             (Reference::Digest(digest), None) => {
                 !self.join.record().is_return && view.manifest_head(&change.repository, digest)?.is_some()
             }
@@ -72,8 +77,8 @@ impl Peers {
 
     /// Whether a deletion was meant for this node's name after all.
     ///
-    /// It was if its stamp directly follows the name's own, or if its author was in one swarm with this node while the
-    /// name existed. The secret of that swarm may have changed since.
+    /// That is the case if the deletion's stamp directly follows the name's stamp, or if the deletion's author was in
+    /// the same swarm as this node while the name existed. The secret of that swarm may have changed since.
     fn was_meant_for_brought(&self, deletion: &NameChange, own_ms: Option<u64>) -> bool {
         let record = self.join.record();
         let follows_directly = own_ms.is_some_and(|own_ms| own_ms + 1 == deletion.stamp.time_ms);
@@ -84,7 +89,7 @@ impl Peers {
         existed_before_leaving && record.former_members.contains(&deletion.stamp.node.to_string())
     }
 
-    /// After the merge, records which of the rivals has kept each tag.
+    /// After the merge, records for each disputed tag whether this node's image or the swarm's image has won.
     pub(super) fn note_replaced(
         &self,
         repository: &RepositoryName,

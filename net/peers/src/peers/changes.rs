@@ -12,7 +12,7 @@ use super::Peers;
 use crate::client::PeerError;
 use crate::wire::{Change, Changes, LookupAnswer};
 
-/// The number of names in one response: some 170 kB, which a link of 0.5 Mbit/s carries within the time of a lookup.
+/// The number of names in one response: about 170 kB, which a link of 0.5 Mbit/s carries within the time of a lookup.
 /// Earlier releases send ten times as many.
 const PAGE: usize = 500;
 
@@ -21,9 +21,10 @@ const PAGE: usize = 500;
 pub struct ChangesQuery<'a> {
     /// The tags and digests to ask about; `None` for all.
     pub names: Option<&'a [Reference]>,
-    /// If `names` is `None`, asks only for the changes since this position in the member's ledger.
+    /// If `names` is `None`, asks only for the changes since this position in the member's ledger (its log of metadata
+    /// changes).
     pub since: Option<u64>,
-    /// Further parameters of the query, each with `&`.
+    /// Further parameters of the query, each beginning with `&`.
     pub parameters: &'a str,
 }
 
@@ -32,11 +33,11 @@ pub struct ChangesQuery<'a> {
 pub struct MemberChanges {
     /// The changes that the member knows and this node accepts.
     pub changes: Vec<ReceivedChange>,
-    /// The member's clock, if it has the repository.
+    /// The member's time in milliseconds since 1970, if it has the repository.
     pub(crate) clock: Option<u64>,
     /// The member's ledger position before the answer.
     pub position: Option<u64>,
-    /// See [`Changes`].
+    /// Where the next page begins. For this field and the following ones, see [`Changes`].
     pub next: Option<String>,
     pub(crate) writers: Vec<NodeId>,
     pub(crate) holders_away: bool,
@@ -76,7 +77,8 @@ impl Peers {
             if has_described_itself {
                 return Ok(MemberChanges::default());
             }
-            // Connect first: the member may have the same accounts.
+            // The member has not described itself yet, so connect first. It may turn out to share this node's accounts,
+            // and then gets the request after all.
             let described = self.discovery.reach(&member.node).await.ok_or(PeerError::NotConnected)?;
             if !described.shares_accounts {
                 return Ok(MemberChanges::default());
@@ -92,7 +94,8 @@ impl Peers {
         {
             path.push_str(&format!("&since={since}"));
         }
-        // Outside a lookup, all changes since a position may come at once: the alternative is the whole list.
+        // A request with `since` needs no pages unless it is part of a lookup. Its changes may all come at once,
+        // because the alternative is to read the whole list.
         let is_paged = query.since.is_none() || after.is_some() || query.parameters.contains("&lookup=");
         if query.names.is_none() && is_paged {
             path.push_str(&format!("&n={PAGE}"));
@@ -118,9 +121,9 @@ impl Peers {
     /// The validly signed changes of a repository that this node accepts. These include the node's own changes, because
     /// it may have been restored from a backup.
     ///
-    /// From a trusted sender, two kinds of changes by open nodes (nodes without logins) are accepted too: tags, such as
-    /// those from before the sender had logins, and pushes of manifests that an open node has deleted. Neither replaces
-    /// a change that this node trusts.
+    /// From a trusted sender, two kinds of changes by open nodes (nodes without logins) are accepted too. The first are
+    /// changes of tags, such as those made before the sender had logins. The second are pushes of manifests that an
+    /// open node has deleted. Neither kind replaces a change that this node trusts.
     pub fn accepted(
         &self,
         sender: &Member,
@@ -150,13 +153,15 @@ impl Peers {
         changes: Vec<Change>,
     ) -> Vec<ReceivedChange> {
         let is_trusted = self.sharing.trusts_names_of(sender);
-        // Skip the signature check for stored changes: each holder answers a lookup with the same ones.
+        // Skip the signature check for stored changes: each member that has the repository answers a lookup with the
+        // same ones.
         let view = self.registry.stored().view().ok();
         let is_stored = |change: &NameChange| {
             let stored = view.as_ref().and_then(|view| view.change(repository, &change.name).ok()?);
             stored.as_ref() == Some(change)
         };
         let verify = |mut change: Change| {
+            // The sender's statement about an immutable tag is unsigned, so keep it only from a trusted sender.
             let claimed = change.immutable.take();
             let attestation = if is_trusted { claimed } else { None };
             Some(ReceivedChange { change: change.verified_unless(is_stored)?, attestation })
@@ -164,7 +169,8 @@ impl Peers {
         changes.into_iter().filter(|change| change.repository == *repository).filter_map(verify).collect()
     }
 
-    /// Merges accepted changes. Returns false if some are from the future, and must be merged later.
+    /// Merges accepted changes. Returns false if some were skipped because their timestamps are in the future. These
+    /// must be merged later.
     pub async fn merge(
         &self,
         repository: &RepositoryName,

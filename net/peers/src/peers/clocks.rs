@@ -1,11 +1,11 @@
 //! The clocks of other members. They decide which timestamps are plausible when the clock of this node is slow.
 //!
-//! Of two changes of a tag or manifest the later one wins, so a change from the future would block all others until
+//! When a tag or manifest has two changes, the later one wins, so a change from the future would block all others until
 //! that time. A node therefore accepts timestamps only up to a few minutes after the present, and takes no pushes while
 //! its own clock is far off. The present is the node's own time or the median of all clocks, whichever is later.
 //!
-//! Example: A shows 10:00, B 10:01 and C 11:00. A and B accept stamps up to 10:06. C is nearly an hour ahead of both,
-//! so it refuses pushes.
+//! Example: A shows 10:00, B 10:01 and C 11:00. A and B accept timestamps up to 10:06. C is nearly an hour ahead of
+//! both, so it refuses pushes.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,15 +23,16 @@ const AHEAD_MAX: Duration = Duration::from_mins(5);
 /// How far a node's clock may be behind the others. Its pushes look that much older to retention rules.
 const BEHIND_MAX: Duration = Duration::from_hours(24);
 
-/// The largest lead that is believed: a century covers a machine that starts in 1970.
+/// The maximum time by which a member's clock is believed to be ahead. A century is enough even if this machine starts
+/// in 1970.
 const LEAD_MAX: Duration = Duration::from_hours(36_500 * 24);
 
 /// The beginning of 2020. A clock before this time counts as never set: machines without a battery start with an
-/// earlier time, and may well agree on it.
+/// earlier time, and several such machines may well agree with each other.
 const NEVER_SET_BEFORE: UnixTime = UnixTime::from_ms(1_577_836_800_000);
 
-/// For each member, what its clock showed when the monotonic clock of this node was zero. Setting the clock of this node
-/// does not change that.
+/// For each member, what its clock showed when the monotonic clock of this node was zero. Setting the clock of this
+/// node does not affect these values.
 #[derive(Default)]
 pub struct Clocks(Mutex<HashMap<NodeId, UnixTime>>);
 
@@ -52,8 +53,11 @@ impl Peers {
         own_time.max(clocks[clocks.len() / 2]) + AHEAD_MAX
     }
 
-    /// The latest timestamp that any member would accept, also an absent one; `None` unless others confirm the clock of this
-    /// node. Two slow clocks confirm each other, so they must outnumber the absent members with unknown clocks.
+    /// The latest timestamp that any member would accept, including absent members. `None` unless other members confirm
+    /// the clock of this node.
+    ///
+    /// Two slow clocks would confirm each other. So at least one member must confirm, and at least as many as there are
+    /// absent members with unknown clocks.
     pub(super) fn confirmed_limit(&self) -> Option<UnixTime> {
         let own_time = self.runtime.clock.now();
         let connected = self.other_clocks();
@@ -78,7 +82,8 @@ impl Peers {
         compare(own_time, answered).or_else(|_| compare(own_time, &[answered, &self.other_clocks()].concat()))
     }
 
-    /// The clocks of the connected members. Forgets the members that are gone or idle.
+    /// The clocks of the connected members. Forgets the members that are gone, or whose connection was closed because
+    /// it was unused.
     fn other_clocks(&self) -> Vec<UnixTime> {
         let elapsed = self.runtime.clock.monotonic();
         let mut clocks = Vec::new();
@@ -93,6 +98,7 @@ impl Peers {
     }
 }
 
+/// Fails if `own_time` is too far ahead of all `others`, or too far behind all of them.
 fn compare(own_time: UnixTime, others: &[UnixTime]) -> Result<(), NamesError> {
     let ahead = others.iter().map(|other| own_time.lead_over(*other)).min().unwrap_or_default();
     if ahead > AHEAD_MAX {

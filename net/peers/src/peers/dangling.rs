@@ -1,5 +1,8 @@
-//! Finds and deletes dangling tags: tags whose manifest was deleted by a member that did not know them. They would be
-//! listed, but could not be pulled.
+//! Finds and deletes dangling tags: tags whose manifest was deleted by a member that did not know of these tags. Such
+//! tags would be listed, but could not be pulled.
+//!
+//! A *tombstone* is a change that deletes a tag or manifest. When two changes conflict, the later timestamp (*stamp*)
+//! wins.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +28,8 @@ impl DanglingTags {
 }
 
 impl Peers {
-    /// Queues the manifests that have dangling tags for a later check. Usually the tombstones of the tags arrive first.
+    /// Queues the manifests that have dangling tags for a later check. Usually the tombstones of these tags arrive
+    /// before that check.
     pub fn note_dangling(
         &self,
         repository: &RepositoryName,
@@ -43,8 +47,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Deletes those of the `checked` tags of a manifest that are still dangling. Each tombstone overrides only the change
-    /// that it follows, so no later push of the tag is lost.
+    /// Deletes those of the `checked` tags of a manifest that are still dangling. Each tombstone is stamped 1 ms after
+    /// the tag's change, so no later push of the tag is lost.
     pub async fn delete_dangling(
         &self,
         repository: &RepositoryName,
@@ -69,8 +73,9 @@ impl Peers {
     /// The changes of the tags whose manifest is deleted, as far as this node knows. Immutable tags are left out,
     /// because they restore their manifest.
     ///
-    /// A tag that is later than the deletion usually came with a new push of the manifest. But its stamp may be later
-    /// only because it replaced a tag from a fast clock, so it counts as dangling if its author can be asked.
+    /// A tag with a later stamp than the deletion usually came with a new push of the manifest. But the stamp may be
+    /// later only because the tag replaced one that a fast clock had stamped. So such a tag also counts as dangling,
+    /// provided that its author is a known member and can be asked.
     pub fn dangling_tags(
         &self,
         view: &View,

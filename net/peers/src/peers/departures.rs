@@ -1,4 +1,6 @@
-//! The members that have left the swarm, or were lost.
+//! The members that have left the swarm, or are *lost*: unreachable without having left.
+//!
+//! A *storage member* keeps replicas, and a *cache* does not.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,16 +17,16 @@ const DEPARTURES_MAX: usize = 1_000;
 /// How long multicast DNS may need to find the first member.
 const FOUND_ON_LAN_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long a lost member makes lists count as incomplete, and unknown tags and digests as uncertain. After that,
-/// requests for both must work again.
+/// How long the loss of a member casts doubt on answers: lists count as incomplete, and an unknown tag or digest may
+/// exist after all. After this time, such requests must work again.
 pub const DOUBTED_FOR_MS: u64 = 24 * 3_600_000;
 
-/// Members that fail together are noticed within this time, which is that of a ping and its timeout.
+/// Members that fail together are noticed within this time, which is the ping interval plus the ping's timeout.
 pub(crate) const NOTICED_WITHIN: Duration = Duration::from_secs(35);
 
 /// When members left.
 pub struct Departures {
-    /// By id, in milliseconds since 1970.
+    /// The time of each departure by member id, in milliseconds since 1970.
     departed: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -76,13 +78,13 @@ impl Peers {
         !searches_lan && !self.discovery.expects_members()
     }
 
-    /// Whether this node has settled in a swarm whose other members are all caches, so that it need not ask them.
+    /// Whether this node is an established storage member, and all other members are caches. It then need not ask them.
     pub fn is_only_storage_member(&self) -> bool {
         self.own_status(None).is_established
             && self.discovery.select(|member| (!member.is_cache).then_some(())).is_empty()
     }
 
-    /// The other storage member, if the swarm has exactly two and both keep everything.
+    /// The other storage member, if the swarm has exactly two storage members and both keep all repositories.
     pub fn only_partner(&self) -> Option<Member> {
         if self.is_cache() || self.sharing.settings.copies == 1 || self.join.record().is_filling {
             return None;
@@ -115,7 +117,7 @@ impl Peers {
         groups.any(|group| group[group.len() - 1] - group[0] <= self.lost_together_ms())
     }
 
-    /// Records that a member has left. It disappears from the list once it is disconnected.
+    /// Records that a member has left. The member disappears from the list of members once it is disconnected.
     pub fn note_departure(&self, node: NodeId) {
         self.departures.add(node, self.runtime.clock.unix_ms().max(self.member(&node).session_ms));
         self.forget_departed();
@@ -137,7 +139,8 @@ impl Peers {
     pub fn forget_departed(&self) {
         let departed = self.departures.departed.lock();
         self.discovery.forget(|member| {
-            // Session times never decrease, so after this node's clock was set back, `session_ms` may be in the future.
+            // `session_ms` is when the member last returned. It never decreases, so it may be in the future after this
+            // node's clock was set back. Cap it with `seen_ms`.
             let connected_ms = member.session_ms.min(member.seen_ms);
             departed.get(&member.node.to_string()).is_some_and(|left_ms| connected_ms <= *left_ms)
         });

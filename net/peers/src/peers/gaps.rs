@@ -1,5 +1,5 @@
-//! Tracks gaps: lists that may lack the entries of some members. The code that asks the members records a gap, and the
-//! request for the list reads it.
+//! Tracks gaps. A list of repositories, tags or the like has a *gap* if it may lack the entries of some members. The
+//! code that asks the members records the gap, and the handler of the client's request then reads it.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const REMEMBERED_MAX: usize = 10_000;
 /// Why a list is not known to be complete.
 #[derive(Clone, Debug)]
 pub enum Gap {
-    /// No other member answers, and this node has a replica of all entries.
+    /// No other member answers, but this node has a replica of all entries.
     CutOff,
     /// Entries may be missing.
     Doubt(NamesError),
@@ -30,12 +30,14 @@ impl Default for ListGaps {
 }
 
 impl Peers {
-    /// Records a gap. The answers that led to it must not be reused, or a later request would miss it.
+    /// Records a gap. The caller must not cache the members' answers, or a later request would use them without seeing
+    /// the gap.
     pub fn note_gap(&self, list: ListOf, gap: Gap) {
         self.gaps.0.insert(list, (self.runtime.clock.monotonic(), gap));
     }
 
-    /// See [`dockless_registry::Names::confirm_list`].
+    /// Reports whether a list is complete, for a request that began at `begun`. Fails if entries may be missing. See
+    /// [`dockless_registry::Names::confirm_list`].
     pub fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError> {
         let gap = match self.gaps.0.get(list) {
             Some((found_at, gap)) if found_at >= begun => Some(gap),

@@ -4,6 +4,9 @@
 //! Guests exchange two requests, and neither names a repository. The first shows a permit (a member's proof that the
 //! sender may read a blob) and asks whether the receiver has the blob. The second reads the blob. Guests neither send
 //! nor answer the other requests of members.
+//!
+//! When two guests want a blob at once, one *yields*: it leaves the download to the other, and gets the blob from
+//! there.
 
 mod permits;
 
@@ -32,13 +35,14 @@ pub(crate) const NO_REPOSITORY: &str = "guest";
 /// How long another guest may take to say whether it has a blob. Then the members are asked.
 pub const GUEST_ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// How long a guest that did not answer in time is not asked: until its connection counts as lost.
+/// How long a guest that did not answer in time is skipped. After this time, its connection counts as lost.
 const SILENT_FOR: Duration = Duration::from_secs(60);
 
-/// The number of such guests that are remembered.
+/// The number of silent guests that are remembered.
 const SILENT_MAX: usize = 1_000;
 
-/// The number of running requests with a permit that are remembered: the layers of an image, for all guests that are asked.
+/// The number of running permit requests that are remembered: enough for each layer of an image and each guest that is
+/// asked.
 const SHOWING_MAX: usize = 4_000;
 
 /// How often a guest asks again for one blob after it has yielded.
@@ -56,7 +60,8 @@ pub trait Host: Send + Sync {
     /// The result of the last greeting.
     fn status(&self) -> GuestStatus;
 
-    /// Whether a member has said that the token was replaced. An excluded machine can still sign permits for it.
+    /// Whether a member has said that the guests' token was replaced. Permits are then refused, because a machine that
+    /// was excluded from the swarm can still sign permits for the old token.
     fn is_token_replaced(&self) -> bool;
 }
 
@@ -70,7 +75,7 @@ pub struct Guest {
     pub permits: Permits,
     /// When each guest last failed to answer in time.
     silent: Lru<NodeId, Duration>,
-    /// The latest requests with a permit. The channel closes when the request has ended.
+    /// The latest request that shows a permit, by receiver and blob. Its channel closes when the request has ended.
     showing: Lru<(NodeId, Digest), watch::Receiver<()>>,
     /// For each blob, the guest to which this one has last left the download.
     yielded: Lru<Digest, NodeId>,
@@ -88,7 +93,7 @@ pub struct PermitRequest {
 pub struct PermitResponse {
     /// Whether the guest has the blob, or is receiving it.
     pub has: bool,
-    /// The responding guest's permit for the blob, without which it gets no pieces in return.
+    /// The responding guest's permit for the blob, which it needs to get pieces of the blob from the requesting guest.
     pub permit: Option<String>,
 }
 
@@ -143,8 +148,8 @@ impl Guest {
                     return Some((holder, size));
                 }
             }
-            // Ask the guest to which this one has yielded again. It may have said no before its own client asked, and
-            // then both guests would fetch the blob.
+            // If this guest has yielded to another, ask that guest once more. It may have said no before its own client
+            // asked for the blob, and then both guests would fetch it.
             let fetcher = self.yielded.get(digest)?;
             self.yielded.remove(digest);
             asking.push(ask(others.iter().find(|other| other.node == fetcher)?.clone()));
@@ -201,7 +206,8 @@ impl Peers {
         self.registry.stored().view().ok()?.blob_holders(digest, None, 1).ok()?.pop()
     }
 
-    /// Whether a node must get nothing of a blob, although it takes part in its exchange: a guest without a permit.
+    /// Whether a node must get no piece of a blob, although it takes part in the blob's exchange. That applies to a
+    /// guest without a permit.
     pub fn withholds(&self, node: &NodeId, digest: &Digest) -> bool {
         self.guest.as_ref().is_some_and(|guest| !guest.permits.allows(node, digest))
     }

@@ -1,4 +1,5 @@
-//! Tests a read before a member with a hung disk offers a blob: a disk that takes no writes may still be readable.
+//! Checks that a blob can be read before a member with a hung disk offers it. A disk that accepts no writes may still
+//! be readable.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use super::Peers;
 const READ_WITHIN: Duration = Duration::from_millis(500);
 
 impl Peers {
-    /// Fails if a blob is on a disk that hangs and does not deliver it. A push would otherwise skip its upload.
+    /// Fails if the disk hangs and a read of the blob times out. Without this check, a client that pushes the blob
+    /// would skip the upload, although the stored copy cannot be read.
     pub async fn check_deliverable(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
         let Err(hung) = self.runtime.disk_watch.check() else { return Ok(()) };
         if self.registry.stored().view()?.blob(repository, digest)?.is_none() {

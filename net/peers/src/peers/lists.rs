@@ -1,4 +1,7 @@
 //! Reads and merges the lists of repositories and tags of other members, and of this node's container engines.
+//!
+//! The *catalog* is the list of all repositories. A list has a *gap* if it may be incomplete. A member is *lost* if it
+//! is unreachable without having left the swarm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +19,7 @@ use crate::wire::{Hint, Names, Surroundings};
 /// The time limit for a page of a list.
 const LIST_MAX: Duration = Duration::from_secs(2);
 
-/// The maximum number of names of one member in a list that is read at once.
+/// The maximum number of entries that are read from one member, for a list that is fetched as a whole.
 pub const LISTED_MAX: usize = 100_000;
 
 /// The number of members that are asked for a list at the same time.
@@ -32,18 +35,20 @@ struct Merged {
     page: Page<String>,
     answered: usize,
     failed: Vec<Member>,
+    /// The neighbours and the lost members that each answer has named.
     surroundings: Vec<Surroundings>,
 }
 
 impl Peers {
     /// The repositories after `last` that the members share, in byte order, without duplicates. Each member is asked
-    /// until it has named `limit`.
+    /// until it has returned `limit` entries.
     pub async fn page_of_repositories(&self, last: Option<&str>, limit: usize) -> Page<RepositoryName> {
         let mut merged = Merged::default();
         let mut members = self.connected();
         let mut asked = BTreeSet::new();
         let mut reported_lost = BTreeMap::new();
-        // A node knows only a part of a large swarm, but every storage member is known to its neighbours.
+        // Ask in rounds, each time the neighbours that the last answers named. A node knows only a part of a large
+        // swarm, but every storage member is known to its neighbours.
         while !members.is_empty() && asked.len() + members.len() <= MEMBERS_MAX {
             asked.extend(members.iter().map(|member| member.node));
             self.read_lists(&mut merged, &members, "/peer/v1/repositories?", last, limit).await;
@@ -89,10 +94,11 @@ impl Peers {
         self.gap_in_catalog(&Merged { answered, ..Merged::default() }, BTreeMap::new())
     }
 
-    /// Why the catalog may be incomplete, if it may.
+    /// The reason why the catalog may be incomplete; `None` if it is complete.
     ///
-    /// No directory lists all repositories, so any `swarm.copies` storage members that were lost together may have had
-    /// all replicas of a repository. `lost` has the members that others report as lost, and when each was last seen.
+    /// No node has an index of all repositories. So if `swarm.copies` storage members were lost together, they may have
+    /// had all replicas of some repository. `lost` has the members that others report as lost, and when each was last
+    /// seen.
     fn gap_in_catalog(&self, merged: &Merged, mut lost: BTreeMap<NodeId, u64>) -> Option<Gap> {
         let own_id = self.discovery.id();
         let now_ms = self.runtime.clock.unix_ms();
@@ -114,7 +120,8 @@ impl Peers {
         }
     }
 
-    /// Whether a member that has failed offers the images of engines, which have no replicas.
+    /// Whether a member that failed to answer offers images of container engines. No other member lists these images,
+    /// because they have no replicas.
     fn lacks_engines(&self, merged: &Merged) -> bool {
         merged.failed.iter().any(|member| self.statuses.had_engines(&member.node))
     }
@@ -143,7 +150,8 @@ impl Peers {
         merged.page.items
     }
 
-    /// Reads the lists of members after `last`, page by page until each has named `limit`, and adds them to `merged`.
+    /// Reads the lists of members after `last`, page by page until each has returned `limit` entries, and adds them to
+    /// `merged`.
     async fn read_lists(
         &self,
         merged: &mut Merged,
@@ -185,8 +193,10 @@ impl Peers {
         merged.page.items.dedup();
     }
 
-    /// The shared repositories of engines and of the registry beside this node. If one of these sources does not
-    /// respond, the repositories in `before` are kept, because the source may still have them.
+    /// The shared repositories of engines and of another registry that runs beside this node.
+    ///
+    /// If one of these sources does not respond, the repositories in `before` are kept, because the source may still
+    /// have them.
     pub(crate) async fn engine_repositories(
         &self,
         before: BTreeSet<RepositoryName>,

@@ -38,7 +38,8 @@ pub(super) const PROBE_PATH: &str = "/peer/v1/probe";
 /// How often a waiting request checks whether its member is silent.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// A request to a silent member still waits for its `patience` divided by this number, because the member may be back.
+/// A request to a silent member still waits briefly, because the member may be back. The wait is the request's
+/// `patience` divided by this number.
 const GRACE_PART: u32 = 20;
 
 /// How long unanswered probes and requests count: longer than the pauses between the retries of clients.
@@ -52,7 +53,7 @@ const REMEMBERED_MAX: usize = 2_048;
 pub enum Asked {
     /// A manifest or a blob.
     Content,
-    /// Names, or who has a repository.
+    /// The current state of tags and manifests, or the members that have a repository.
     Lookup,
 }
 
@@ -67,7 +68,7 @@ struct Contact {
     probed_since: Option<Duration>,
     /// When the last probe ended; `None` while it runs.
     probed_until: Option<Duration>,
-    /// One entry for each [`Asked`].
+    /// One entry for each variant of [`Asked`].
     misses: [Misses; 2],
     is_probing: bool,
 }
@@ -98,7 +99,8 @@ impl Contact {
         since.map_or(Duration::ZERO, |since| until.saturating_sub(since))
     }
 
-    /// Whether a probe must be sent now.
+    /// Records that a probe is wanted. Returns whether the caller must send one, which is not so if the member was just
+    /// heard or a probe is running.
     fn begin_probe(&mut self, now: Duration) -> bool {
         if self.heard_at.is_some_and(|at| now < at + QUIET_AFTER) {
             return false;
@@ -212,7 +214,7 @@ impl Peers {
             };
             let mut contact = contact.lock();
             if is_response(&answer) && contact.silence(clock.monotonic()) >= SILENT_AFTER {
-                // The member was silent as a whole, which explains its missed requests, so forget them.
+                // The member was silent even to probes. That explains its missed requests, so forget them.
                 contact.misses = Default::default();
             }
             contact.end_probe(clock.monotonic(), is_response(&answer));
@@ -250,6 +252,7 @@ impl Peers {
     }
 }
 
+/// Whether the member has responded, even if with an error status.
 pub(super) fn is_response<T>(answer: &Result<T, PeerError>) -> bool {
     matches!(answer, Ok(_) | Err(PeerError::Status(_)))
 }

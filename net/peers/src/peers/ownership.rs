@@ -22,8 +22,10 @@ impl Peers {
             .collect()
     }
 
-    /// Whether a member may resolve tags of a repository. For a mirrored repository, the member must be a mirror too:
-    /// on any other member, the tag may have been pushed.
+    /// Whether a member may resolve tags of a repository.
+    ///
+    /// For a mirrored repository, the member must be a mirror too: on any other member, the tag may come from a push
+    /// instead of from the upstream registry.
     pub fn may_resolve(&self, member: &Member, repository: &RepositoryName) -> bool {
         self.sharing.trusts_names_of(member)
             && !self.sharing.excludes(member, repository)
@@ -31,11 +33,12 @@ impl Peers {
     }
 
     fn is_mirror(&self, member: &Member, repository: &RepositoryName) -> bool {
-        // Among agents, every member counts as a mirror: agents take no pushes, and do not announce the registries that
-        // `*` adds.
+        // If this node is an agent (a cache in front of other registries), every member counts as a mirror. Agents
+        // store no pushes, and they do not announce the registries that they mirror through the wildcard upstream `*`.
         if self.sharing.settings.is_agent && self.guest.is_none() && self.registry.is_mirrored(repository) {
             return true;
         }
+        // The name of a mirrored repository begins with the name of its upstream registry.
         let upstream = repository.as_str().split_once('/').map(|(first, _)| first);
         member.upstreams.iter().any(|name| Some(name.as_str()) == upstream)
     }

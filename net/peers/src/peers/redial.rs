@@ -1,4 +1,5 @@
-//! Dials lost members when a request needs them. The attempts in the background may be many seconds apart.
+//! Dials lost (unreachable) members as soon as a request needs them, because the regular attempts to reconnect may be
+//! many seconds apart. A dial first sends a probe, a trivial request, and connects if the member answers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,13 @@ use crate::client::request;
 /// The minimum time between two dials of one member.
 const DIALLED_EVERY: Duration = Duration::from_secs(2);
 
-/// A request waits for the first sign of life for this many of the member's last round trips, within the limits below.
-/// A new connection takes three.
+/// A request waits this many round trips for the member's first sign of life. A new connection takes three. The wait is
+/// clamped to `GRACE_MIN` and `GRACE_MAX`.
 const ROUND_TRIPS: u32 = 6;
 const GRACE_MIN: Duration = Duration::from_millis(50);
 const GRACE_MAX: Duration = Duration::from_secs(1);
 
-/// The wait if this process has never been connected to the member.
+/// The wait for the first sign of life if this process has never been connected to the member.
 const GRACE_UNMEASURED: Duration = Duration::from_millis(250);
 
 /// How long a request waits for the connection to a member that has answered. An earlier attempt may have to time out.
@@ -57,7 +58,7 @@ impl Default for Redials {
 
 impl Peers {
     /// Dials a lost member, unless that was just done. Returns when it is connected, or after a few round trips without
-    /// a sign of it.
+    /// a sign of life.
     pub async fn redial(self: &Arc<Self>, member: &Member) {
         let clock = &*self.runtime.clock;
         let (began, mut stage) = self.current_dial(member.node);
@@ -92,6 +93,8 @@ impl Peers {
         has_failed()
     }
 
+    /// The start time and the stage of a member's dial. Starts a new dial unless the last one is recent or still
+    /// connecting.
     fn current_dial(self: &Arc<Self>, node: NodeId) -> (Duration, watch::Receiver<Stage>) {
         let now = self.runtime.clock.monotonic();
         if let Some((began, stage)) = self.redials.latest.get(&node)

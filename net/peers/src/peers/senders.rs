@@ -1,4 +1,5 @@
-//! Counts the bytes that this node has lately received from each member, for the diagram of the swarm.
+//! Counts the bytes that this node has lately received from each member, so that a diagram of the swarm can show the
+//! traffic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +24,7 @@ impl RecentSenders {
         *counts.entry((period, sender)).or_default() += bytes;
     }
 
-    /// The bytes of each sender.
+    /// The bytes received from each sender in the present period and the one before it.
     pub fn list(&self, now: Duration) -> BTreeMap<NodeId, u64> {
         let mut sums = BTreeMap::new();
         let present = now.as_secs() / PERIOD.as_secs();

@@ -5,8 +5,9 @@
 //! member corrects its own copies, and may stop at any moment because the clocks change again. So the older version
 //! moves first, and the newer one then moves to just after it.
 //!
-//! Example: at 10:00, member A has a tag's first push with the stamp 11:00, and B its second with 11:01. B waits. A
-//! moves its stamp to 10:00:00, and B then its own to 10:00:02. Had B begun, the first push would win until A followed.
+//! Example: at 10:00, member A has a tag's first push with the stamp 11:00, and B has the second push with 11:01. B
+//! waits. A moves its stamp to 10:00:00, and then B moves its stamp to 10:00:02. If B had moved first, the first push
+//! would win until A had moved too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,19 +27,23 @@ use super::changes::ChangesQuery;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// The maximum number of checks during which a correction waits for another member. A member of release 0.3.0 waits for
-/// the newer version instead, so both could wait for each other.
+/// The maximum number of checks during which a correction waits for another member.
+///
+/// Without a limit, two members could wait for each other: this release lets the older version move first, and release
+/// 0.3.0 the newer one.
 const WAITS_MAX: u32 = 10;
 
-/// The number of names in one request, which keeps its query below 3 kB, and the timeout for the response.
+/// The number of names in one request, which keeps its query below 3 kB.
 const NAMES_AT_ONCE: usize = 16;
+/// The timeout for the response to one request.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// What this node knows about the stamps in its ledger.
+/// What this node knows about the stamps in its ledger (its metadata store).
 pub struct Stamps {
     /// An upper bound for the times of all stamps in the ledger.
     latest_ms: AtomicU64,
-    /// The repositories with replaced stamps, for which the ledger has no events.
+    /// The repositories with replaced stamps, which are tracked here because the ledger emits no event for a replaced
+    /// stamp.
     restamped: Mutex<BTreeSet<RepositoryName>>,
 }
 
@@ -79,6 +84,7 @@ impl Peers {
                 waits = 0;
                 continue;
             };
+            // Reset the bound. `correct_stamps` rebuilds it while it scans the ledger.
             self.stamps.latest_ms.store(0, Ordering::SeqCst);
             match self.clone().correct_stamps(limit.as_ms(), waits < WAITS_MAX).await {
                 Ok(0) => waits += 1,
@@ -105,8 +111,8 @@ impl Peers {
         let mut elsewhere = self.known_elsewhere(&changes).await;
         let present_ms = self.runtime.clock.unix_ms();
         if present_ms > limit_ms {
-            // The clock was set forward meanwhile. Retry later: an old version would now get a later stamp than its
-            // successor.
+            // The clock was set forward meanwhile. An old version would now get a later stamp than its successor, so
+            // retry later. `u64::MAX` forces another scan.
             self.stamps.note(u64::MAX);
             return Ok(0);
         }
@@ -122,8 +128,8 @@ impl Peers {
         tracing::warn!(count, "changes were made while a clock was ahead; they count as made now");
         let times = Vec::from_iter(BTreeSet::from_iter(changes.iter().map(|change| change.stamp.time_ms)));
         elsewhere.retain(|_, known| known.stamp.time_ms <= limit_ms);
-        // New stamps must follow those of other members: a stamp that is only minutes ahead is not corrected, and would
-        // win against the change that has replaced it.
+        // New stamps must be later than the stamps at other members. A stamp that is only minutes ahead is never
+        // corrected, so it would otherwise win against the change that has replaced it.
         let superseded_ms = elsewhere.values().map(|known| known.stamp.time_ms).max().unwrap_or(0);
         let now_ms = present_ms.max(superseded_ms + 1);
         let names = changes.into_iter().map(|NameChange { repository, name, target, stamp, .. }| {
@@ -131,7 +137,7 @@ impl Peers {
                 // The author has replaced this change, so date the outdated copy just before its successor.
                 Some(successor) if successor.target != target => successor.stamp.time_ms.saturating_sub(1),
                 _ => {
-                    // One millisecond for each earlier stamp keeps the order.
+                    // Add one millisecond for each earlier stamp, to keep the order.
                     let rank = times.partition_point(|time_ms| *time_ms < stamp.time_ms);
                     now_ms + rank as u64
                 }
@@ -142,7 +148,8 @@ impl Peers {
         Ok(count)
     }
 
-    /// What each member that answers has for the names of `changes`.
+    /// Asks the connected members for their versions of the tags and manifests in `changes`. The key begins with the
+    /// member that answered.
     async fn known_elsewhere(
         &self,
         changes: &[NameChange],
@@ -170,7 +177,8 @@ impl Peers {
     }
 }
 
-/// The earliest time of the `own` changes whose predecessor is still after `limit_ms` at another member.
+/// The time of the earliest of the `own` changes that must wait. A change waits while another member has an older
+/// version whose stamp is still after `limit_ms`.
 fn first_that_waits<'a>(
     own: &[NameChange],
     elsewhere: impl Iterator<Item = &'a NameChange>,

@@ -1,4 +1,7 @@
 //! The status that members report, and which of them have stopped responding.
+//!
+//! A member's *session* lasts until it restarts or returns after an absence. Each node *registers* what it has with the
+//! *directories*, the distributed index in which members look up repositories.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +16,8 @@ use parking_lot::Mutex;
 use super::Peers;
 use crate::wire::NodeStatus;
 
-/// How long a node needs from its first connection until it has met its neighbours, and they have handed over to it.
+/// How long a node needs from its first connection until it has met its neighbours, and they have handed over the
+/// directory entries that it must keep.
 pub const JOINED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The number of members whose status is remembered: more than a node knows.
@@ -21,12 +25,13 @@ const REMEMBERED_MAX: usize = 2_048;
 
 /// The status of other members and of this node.
 pub struct NodeStatuses {
-    /// The status of each member, with the session in which it was reported; `None` if the status is in doubt.
+    /// The status of each member, with the session in which it was reported. The session is `None` if the status is in
+    /// doubt.
     others: Lru<NodeId, (Option<u64>, NodeStatus)>,
     /// Connected members that have let a request time out, and have not been heard since.
     silent: Mutex<BTreeSet<NodeId>>,
     own: Mutex<OwnState>,
-    /// See [`NodeStatus::rules`].
+    /// A hash of the registry settings in this node's configuration. See [`NodeStatus::rules`].
     rules: Arc<AtomicU64>,
 }
 
@@ -45,7 +50,8 @@ impl NodeStatuses {
         Self { others: Lru::new(REMEMBERED_MAX), silent: Mutex::default(), own: Mutex::default(), rules }
     }
 
-    /// What a member has said in its current session. Earlier releases say nothing.
+    /// What a member has said in its current session. Returns the default status if it has reported none, as members of
+    /// earlier releases never do.
     pub fn of(&self, member: &Member) -> NodeStatus {
         self.given(member).unwrap_or_default()
     }
@@ -61,7 +67,8 @@ impl NodeStatuses {
         self.others.insert(member.node, (Some(member.session_ms), status));
     }
 
-    /// Marks the status of a member that was late as in doubt, so that the member gets the next heartbeat.
+    /// Marks a member's status as in doubt after the member failed to answer in time. The member then gets the next
+    /// heartbeat.
     pub(crate) fn doubt(&self, node: &NodeId) {
         if let Some((_, status)) = self.others.get(node) {
             self.others.insert(*node, (None, status));
@@ -88,14 +95,15 @@ impl NodeStatuses {
         self.silent.lock().clone()
     }
 
-    /// Records that the round of claim registrations that began at `begun_ms` is complete.
+    /// Records that the round of registrations that began at `begun_ms` is complete.
     pub(crate) fn note_registered(&self, begun_ms: u64) {
         self.own.lock().registered_ms = Some(begun_ms);
     }
 }
 
 impl Peers {
-    /// Whether a member is reachable, and has not gone silent. A machine without power stays connected for a minute.
+    /// Whether a member is reachable, and has not gone silent. The connection alone is no proof: a machine that has
+    /// lost power seems connected for a minute.
     pub fn answers(&self, member: &Member) -> bool {
         member.is_reachable() && !self.statuses.silent.lock().contains(&member.node)
     }
@@ -103,7 +111,8 @@ impl Peers {
     /// Updates the status of this node.
     pub(crate) fn update_status(&self) {
         let has_others = !self.discovery.select(|member| member.is_reachable().then_some(())).is_empty();
-        // A crowded node keeps the space that is left above the reserve for the repositories that it has already.
+        // A node that is short of disk space reports itself as crowded, to save its remaining space for the
+        // repositories that it already has.
         let is_crowded = self.runtime.budget.is_short();
         let mut own = self.statuses.own.lock();
         if has_others {
@@ -115,12 +124,13 @@ impl Peers {
         own.is_crowded = is_crowded;
     }
 
-    /// The status of this node, as it tells a member.
+    /// The status of this node, as it is reported to `asker`.
     pub fn own_status(&self, asker: Option<&Member>) -> NodeStatus {
         let own = self.statuses.own.lock();
         let has_joined = own.joined_at.is_some_and(|at| at + JOINED_WITHIN <= self.runtime.clock.monotonic());
         // For a member that has returned, only registrations after its return count: the directories on its side of a
         // partition know nothing of what happened here meanwhile.
+        // The asker has returned if its session began more than a second after this node first met it.
         let returned = asker.filter(|asker| asker.session_ms > asker.met_ms + 1_000);
         let returned_ms = returned.map_or(0, |asker| asker.session_ms);
         NodeStatus {

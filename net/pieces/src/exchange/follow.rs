@@ -1,8 +1,12 @@
-//! The exchange of a node that has a place in the [`Chain`]: it asks only its *parent*, the nearest node before it, and for
-//! all pieces at once, also for those that the parent has yet to get. The first node asks as if there were no chain.
+//! The exchange of a node that has a place in the [`Chain`]: a line of nodes that pass on the pieces of a blob. The
+//! node asks only its *parent*, the nearest node before it. It asks for all pieces at once, including those that the
+//! parent has yet to get. The first node asks as if there were no chain.
 //!
-//! A blob of an upstream registry enters the chain at any node, its *origin*. The last node then passes it on to the first,
-//! so that each node still sends to only one other.
+//! A blob of an upstream registry enters the chain at any node, its *origin*. The last node then passes it on to the
+//! first, which closes a *ring*, so that each node still sends to only one other.
+//!
+//! A *source* had the whole blob from the beginning. A node *lags* if it is much slower than the others, and is
+//! *timely* otherwise.
 
 use std::time::Duration;
 
@@ -11,14 +15,15 @@ use crate::chain::{Chain, Survey};
 use crate::place::{Place, Role};
 use crate::traffic::{Demand, Room};
 
-/// The parent and the nodes before it that are probed when they fall quiet.
+/// The number of earlier nodes, beginning with the parent, that are probed when they fall quiet.
 const PARENTS_PROBED: usize = 4;
 
-/// How long a new exchange waits for the parent of the earlier ones, which begins it at about the same time.
+/// How long the exchange of a new blob waits for the node that was the parent for earlier blobs. That node begins the
+/// new blob at about the same time.
 const PARENT_AWAITED_FOR: Duration = Duration::from_secs(1);
 
-/// How long that wait may be extended. Waiting is better than asking an earlier node, which would have to feed two
-/// others.
+/// How long the wait for the parent may be extended. Waiting is better than asking an earlier node, which would have to
+/// feed two others.
 const EXTENDED_FOR: Duration = Duration::from_secs(5);
 
 /// How often the neighbours get a status that they need only if the chain breaks.
@@ -54,8 +59,8 @@ impl<P: Copy + Ord> Exchange<P> {
         self.blob_origin = BlobOrigin::Upstream;
     }
 
-    /// Records that this node brings the blob from another zone. It announces no place, which the other zone would take
-    /// for one of its own.
+    /// Records that this node brings the blob from another zone. It announces no place, because nodes of the other zone
+    /// would mistake it for a place in their own chain.
     pub fn bring_from_other_zone(&mut self) {
         self.blob_origin = BlobOrigin::OtherZone;
     }
@@ -88,14 +93,15 @@ impl<P: Copy + Ord> Exchange<P> {
         self.choose_parent();
     }
 
-    /// Adds what [`Chain::update`] needs to know of a blob whose pieces have `piece_bytes`.
+    /// Adds this blob's state to the `survey` for [`Chain::update`]. `piece_bytes` is the size of a piece.
     pub fn survey(&self, piece_bytes: u64, survey: &mut Survey<P>) {
         let own_pieces = self.have.count() + self.arriving.len();
         for (place, node, neighbour) in self.placed() {
             survey.has_laggard |= neighbour.lags;
             survey.last_number = survey.last_number.max(place.number);
             survey.best_speed = survey.best_speed.max(place.speed);
-            // An origin claims to have all pieces, and the nodes behind it get them first.
+            // With an origin, a lead in pieces says nothing about speed: the origin claims to have all pieces, and the
+            // nodes behind it get them first.
             let is_later = self.role.place().is_none_or(|own_place| place > own_place && !self.has_origin());
             if is_later && !neighbour.lags && !self.origins.contains(&node) {
                 let held = self.have.length() - neighbour.status.lacks.count();
@@ -111,7 +117,7 @@ impl<P: Copy + Ord> Exchange<P> {
         survey.receivers = survey.receivers.max(receivers);
         survey.has_no_chain |= self.has_no_chain;
         survey.owed += self.owed().map_or(0, |(_, pieces)| pieces);
-        // An origin may fetch this blob only for others, and want no further ones.
+        // Do not report an origin as the parent: it may fetch this blob only for others, and want no further blobs.
         if let Some(parent) = self.supply.parent().filter(|parent| !self.origins.contains(parent)) {
             let place = self.places.get(&parent).filter(|place| self.is_behind(**place));
             survey.parent = survey.parent.max(place.map(|place| (*place, parent)));
@@ -122,7 +128,7 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn follow(&mut self, now: Duration, chain: &Chain<P>) {
         let role = match (chain.role(), self.blob_origin) {
             (_, BlobOrigin::OtherZone) => Role::Unplaced,
-            // That the last pull had no chain says nothing about this blob.
+            // A source does not announce `NoChain`, because that role stems from its last pull and not from this blob.
             (Role::NoChain, _) if self.is_source => Role::Unplaced,
             (Role::Placed(place), BlobOrigin::Upstream) => Role::Origin(place),
             (role, _) => role,
@@ -154,7 +160,8 @@ impl<P: Copy + Ord> Exchange<P> {
         self.choose_parent();
     }
 
-    /// Gives `node` more time if it is the awaited parent. Call this while it is being connected, or sends other blobs.
+    /// Gives `node` more time if it is the awaited parent. Call this while `node` is being connected or is sending
+    /// other blobs.
     pub fn extend_wait_for(&mut self, now: Duration, node: P) {
         if let Supply::Awaited(parent, until) = &mut self.supply
             && *parent == node
@@ -164,7 +171,7 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// The neighbour that has announced a place.
+    /// The neighbour that has announced `place`.
     #[must_use]
     pub fn node_at(&self, place: Place) -> Option<P> {
         self.places.iter().find(|(_, announced)| announced.is_at(place)).map(|(node, _)| *node)
@@ -181,6 +188,7 @@ impl<P: Copy + Ord> Exchange<P> {
         })
     }
 
+    /// Whether this node comes after `place` in the chain.
     fn is_behind(&self, place: Place) -> bool {
         self.role.place().is_some_and(|own_place| place < own_place)
     }
@@ -191,7 +199,8 @@ impl<P: Copy + Ord> Exchange<P> {
             || self.placed().any(|(_, node, neighbour)| self.origins.contains(&node) && !neighbour.lags)
     }
 
-    /// The nearest earlier node that does not lag. In a ring, the first node takes the last one.
+    /// Chooses as parent the nearest earlier node that does not lag. In a ring, the parent of the first node is the
+    /// last node.
     fn best_supply(&self) -> Supply<P> {
         if !matches!(self.role, Role::Placed(_)) {
             return Supply::Chosen;
@@ -266,21 +275,23 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// Whether a neighbour gets only what the chain leaves. The last node of the chain has time for it, unless the chain
-    /// does not carry this blob.
+    /// Whether a neighbour gets only the bandwidth that the chain leaves unused.
+    ///
+    /// The last node of the chain has time to serve such a neighbour. That does not hold if the chain does not carry
+    /// this blob, so a source then serves the neighbour normally.
     pub(super) fn gives_way(&self, node: P) -> bool {
         let is_outside_chain = self.is_source && self.placed().all(|(.., neighbour)| neighbour.lags);
         (self.lags(node) || self.aside.contains(&node)) && !is_outside_chain
     }
 
-    /// The parent, if it has pieces that are not here, and their number.
+    /// The parent, and the number of its pieces that this node lacks. `None` if there are no such pieces.
     pub(super) fn owed(&self) -> Option<(P, usize)> {
         let parent =
             self.supply.parent().filter(|parent| !self.is_paused && !self.origins.contains(parent))?;
         let neighbour = self.neighbours.get(&parent)?;
         let held =
             (0..self.have.length()).filter(|piece| !self.have.contains(*piece) && neighbour.holds(*piece));
-        // Its status also shows the pieces that it is still receiving.
+        // Subtract the pieces that the parent is still receiving, because its status shows them as held.
         let pieces = held.count().saturating_sub(neighbour.status.inbound);
         (pieces > 0).then_some((parent, pieces))
     }
@@ -293,10 +304,10 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Whether a neighbour must learn of each piece at once. In a chain, that is true only of adjacent nodes.
     pub(super) fn needs_each_status(&self, node: P, neighbour: &Neighbour) -> bool {
-        let is_elsewhere =
+        let can_wait_for_status =
             if neighbour.is_source { self.is_following() } else { self.places.contains_key(&node) };
         let is_adjacent = self.supply == Supply::Parent(node)
             || neighbour.asks.as_ref().is_none_or(|asks| !asks.is_empty());
-        self.role.place().is_none() || self.asks_all || !is_elsewhere || is_adjacent
+        self.role.place().is_none() || self.asks_all || !can_wait_for_status || is_adjacent
     }
 }

@@ -13,8 +13,9 @@ impl<P: Copy + Ord> Exchange<P> {
         let asked = self.asked[piece];
         let has_low_latency = self.has_low_latency();
         for (node, neighbour) in self.neighbours.iter().filter(|(node, _)| **node != from) {
-            // A neighbour needs the status if it could start a duplicate, or could ask for the piece. On a link with
-            // high latency, a holder sends only pieces that it was asked for.
+            // A neighbour needs this node's status (the pieces that it still lacks) if the neighbour could start
+            // sending a duplicate, or could ask for the piece. On a link with high latency, a neighbour sends only
+            // pieces that it was asked for.
             let may_send =
                 has_low_latency || neighbour.asks.is_none() || asked.is_none_or(|asked| asked == *node);
             if !self.needs_each_status(*node, neighbour) {
@@ -37,6 +38,7 @@ impl<P: Copy + Ord> Exchange<P> {
             Some(from) if !was_busy && !self.has_low_latency() && !self.is_complete() => {
                 self.due.entry(from).or_default().status = true;
             }
+            // In a chain (a line of nodes that pass pieces on), only some neighbours need every status.
             Some(_) if self.role.place().is_some() && !self.is_complete() => {
                 for (node, neighbour) in &self.neighbours {
                     if self.needs_each_status(*node, neighbour) {
@@ -48,6 +50,7 @@ impl<P: Copy + Ord> Exchange<P> {
             _ => self.notify_all(),
         }
         if let Some(from) = from {
+            // If all neighbours were asked for everything, stop that now that one of them has delivered.
             if std::mem::take(&mut self.asks_all) {
                 self.ask_only(from);
                 if self.is_following() {

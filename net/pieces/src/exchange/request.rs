@@ -1,4 +1,8 @@
 //! Decides which neighbour is asked for each missing piece.
+//!
+//! In `asked`, `None` means that all neighbours are asked for the piece. A *source* had the whole blob from the
+//! beginning, and a *holder* is any neighbour that has the piece. A node that is *following* a chain asks only its
+//! parent, the node before it. An update is *due* if it has yet to be sent to a neighbour.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +10,7 @@ use super::{Due, Exchange};
 use crate::piece_set::PieceSet;
 
 impl<P: Copy + Ord> Exchange<P> {
-    /// Records that a client waits for a piece out of turn. Returns `false` if the status stays as it was.
+    /// Records that a client needs a piece ahead of the normal order. Returns `false` if that changes nothing.
     pub fn want(&mut self, piece: usize) -> bool {
         let is_new = piece < self.have.length() && self.wanted.replace(piece) != Some(piece);
         if is_new {
@@ -60,8 +64,8 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// Moves each request from a neighbour that is busy or withholds pieces to another neighbour that can forward the
-    /// piece. Unlike [`Exchange::ask_all`], that causes at most one duplicate.
+    /// Moves the requests of `instead_of`, which is busy or withholds pieces, to other neighbours that can forward
+    /// them. Unlike [`Exchange::ask_all`], this causes at most one duplicate of a piece.
     pub(super) fn reassign_requests(&mut self, instead_of: P) {
         for piece in 0..self.have.length() {
             if self.asked[piece] != Some(instead_of) || !self.is_missing(piece) {
@@ -100,9 +104,9 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// Decides whether to ask `holder` for a piece that it now has.
     ///
-    /// The neighbour that was asked first keeps the request if it has little else to send, because a change would
-    /// arrive after it has begun. Sources are asked only if no other neighbour has the piece, and share the work.
-    /// `backlogs`: see [`Exchange::backlogs`].
+    /// The neighbour that was asked first keeps the request if it has little else to send, because it would have begun
+    /// to send before it learned of the change. Sources are asked only if no other neighbour has the piece, and they
+    /// share the work among themselves. `backlogs` comes from [`Exchange::backlogs`].
     pub(super) fn consider_asking(&mut self, piece: usize, holder: P, backlogs: &mut BTreeMap<P, usize>) {
         let sources = || self.neighbours.values().filter(|neighbour| neighbour.is_source).count();
         let is_source = |node: P| self.neighbours.get(&node).is_some_and(|neighbour| neighbour.is_source);
@@ -143,8 +147,8 @@ impl<P: Copy + Ord> Exchange<P> {
         }
     }
 
-    /// Asks only `sender`, which has just delivered, for the pieces that all neighbours were asked for. Otherwise they
-    /// would all send the same pieces.
+    /// Asks only `sender`, which has just delivered, for the pieces that all neighbours were asked for. Otherwise the
+    /// neighbours would all send the same pieces.
     pub(super) fn ask_only(&mut self, sender: P) {
         let Some(neighbour) = self.neighbours.get(&sender) else { return };
         let is_asked_of_all = |piece: &usize| {
@@ -157,14 +161,15 @@ impl<P: Copy + Ord> Exchange<P> {
         pieces.into_iter().for_each(|piece| self.ask(piece, Some(sender)));
     }
 
-    /// Asks a neighbour that has sent everything for half of what others are asked for.
+    /// Gives more work to the neighbour `idle` once it has sent everything that it was asked for. It takes over half of
+    /// the other neighbours' requests that it can serve.
     pub(super) fn keep_busy(&mut self, idle: P) {
         let Some(neighbour) = self.neighbours.get(&idle).filter(|neighbour| !neighbour.lags) else { return };
         let missing: Vec<usize> = (0..self.have.length()).filter(|piece| self.is_missing(*piece)).collect();
         if missing.iter().any(|piece| self.asked[*piece].is_none_or(|asked| asked == idle)) {
             return;
         }
-        // A source is spared as long as others have the pieces.
+        // A source takes over requests only from other sources, to save its bandwidth.
         let may_ask = |piece: &usize| {
             let asked = self.asked[*piece].and_then(|asked| self.neighbours.get(&asked));
             neighbour.holds(*piece) && (!neighbour.is_source || asked.is_some_and(|asked| asked.is_source))

@@ -1,4 +1,8 @@
 //! Finds the neighbours that hold up pieces, and gets these pieces from others.
+//!
+//! A *holder* of a piece is a neighbour that has it. A *source* had the whole blob from the beginning. In a *chain*,
+//! each node has a *place* and gets all pieces from its *parent*, the node before it. A neighbour *lags* if it is much
+//! slower than the others, and is *timely* otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,8 +35,10 @@ pub(super) enum Wait {
 }
 
 impl<P: Copy + Ord> Exchange<P> {
-    /// Notes what this node waits for at `now`, and returns the neighbours for which it has waited for `patience`. If a
-    /// neighbour keeps a client of this node waiting, others are asked instead. The caller does this several times a second.
+    /// Notes what this node waits for at `now`, and returns the neighbours that have kept it waiting for at least
+    /// `patience`.
+    ///
+    /// If a neighbour keeps a client of this node waiting, others are asked instead. Call this several times a second.
     pub fn overdue(&mut self, now: Duration, patience: Duration) -> BTreeSet<P> {
         let with_start = |wait| (wait, self.waits.get(&wait).copied().unwrap_or(now));
         self.waits = self.current_waits().into_iter().map(with_start).collect::<BTreeMap<_, _>>();
@@ -59,6 +65,7 @@ impl<P: Copy + Ord> Exchange<P> {
         long.map(|((wait, neighbour, _), _)| (*wait, *neighbour))
     }
 
+    /// Everything that this node waits for now, as the kind of wait, the neighbour and the piece.
     fn current_waits(&self) -> Vec<(Wait, P, usize)> {
         let mut waits: Vec<_> =
             self.arriving.iter().map(|(piece, from)| (Wait::Rest, *from, *piece)).collect();
@@ -76,6 +83,7 @@ impl<P: Copy + Ord> Exchange<P> {
             }
             waits.extend(neighbour.on_way.iter().map(|piece| (Wait::Confirmation, *to, *piece)));
         }
+        // This wait concerns no particular piece, so 0 is a placeholder.
         waits.extend(self.owed().map(|(parent, _)| (Wait::Any, parent, 0)));
         // A node with a place serves the chain first, so only its successor can tell whether it withholds pieces.
         let is_unplaced = |node: &P| !self.places.contains_key(node);
@@ -90,6 +98,7 @@ impl<P: Copy + Ord> Exchange<P> {
             {
                 waits.push((Wait::Begin, asked, piece));
             }
+            // A source waits for the receivers of a piece to pass it on, while others still ask the source for it.
             if self.is_source
                 && self.sent[piece] > 0
                 && self.is_requested(piece)
@@ -124,7 +133,8 @@ impl<P: Copy + Ord> Exchange<P> {
         self.neighbours.get(&neighbour).is_some_and(|neighbour| neighbour.lags)
     }
 
-    /// Records which neighbours lag. They are asked only for pieces that no other has, and a source serves them last.
+    /// Records which neighbours lag. They are asked only for pieces that no other neighbour has, and a source serves
+    /// them last.
     pub fn avoid(&mut self, lags: impl Fn(P) -> bool) {
         let mut recovered = Vec::new();
         for (node, neighbour) in &mut self.neighbours {
@@ -144,7 +154,8 @@ impl<P: Copy + Ord> Exchange<P> {
                 continue;
             }
             let mut holders: Vec<P> = self.timely_holders(piece).collect();
-            // Ask another neighbour too. The lagging transfer goes on, and the copy that is complete first counts.
+            // If a lagging neighbour is sending the piece, mark it as missing so that another neighbour is asked too.
+            // The slow transfer goes on, and the first complete copy is used.
             if !holders.is_empty() && self.arriving.get(&piece).is_some_and(|from| self.lags(*from)) {
                 self.failed(piece);
             }

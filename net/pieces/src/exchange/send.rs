@@ -1,4 +1,8 @@
 //! Chooses the next piece to send and its receiver, and tracks it until it is confirmed.
+//!
+//! A *source* is a node that had the whole blob from the beginning. A neighbour's *status* says which pieces it lacks.
+//! Nodes with a *place* form a *chain*, in which each passes all pieces on to the next. A neighbour *lags* if it is
+//! much slower than the others.
 
 use std::time::Duration;
 
@@ -6,41 +10,46 @@ use super::{Exchange, INBOUND_MAX, Neighbour};
 use crate::piece_set::PieceSet;
 use crate::traffic::Traffic;
 
-/// The number of pieces that are on their way to one neighbour. The second one keeps the link busy until the first one is
-/// confirmed.
+/// The maximum number of unconfirmed pieces for one neighbour. The second one keeps the link busy until the first one
+/// is confirmed.
 const UNCONFIRMED_MAX: usize = 2;
 
-/// Pieces are sent in groups of so many, the first ones first. So a receiver stores the beginning of the blob, and serves
-/// it, while the rest arrives. Within a group they are in random order, because nodes with different pieces can exchange
-/// more.
+/// Pieces are sent in groups of this size, beginning with the first group.
+///
+/// A receiver can thus store and serve the beginning of the blob while the rest arrives. Within a group the order is
+/// random, because nodes with different pieces can exchange more.
 pub(super) const GROUP_PIECES: usize = 16;
 
-/// Neighbours that have little get pieces first, because they can then pass them on. Their progress counts in so many steps:
-/// with finer ones, all senders would choose the same neighbour.
+/// The number of steps in which a neighbour's progress is measured.
+///
+/// Neighbours with less progress get pieces first, because they can then pass them on. With finer steps, all senders
+/// would choose the same neighbour.
 const PROGRESS_STEPS: usize = 32;
 
-/// A neighbour that only claims to have little gets at most so many more pieces than others.
+/// A neighbour gets at most this many more pieces than others, even if it keeps claiming to have few.
 pub(super) const AHEAD_PIECES: usize = 8;
 
 /// Latency counts as low while at most this many sent pieces are unconfirmed. Messages are then quick compared with
 /// pieces, so a node's status is still true when it arrives.
 pub(super) const LOW_LATENCY_UNCONFIRMED_MAX: usize = 3;
 
-/// A neighbour that receives fewer pieces than this also gets pieces that it asked other nodes for, because those are busy.
+/// A neighbour that receives fewer pieces than this also gets pieces that it asked other nodes for, because those nodes
+/// are evidently busy.
 pub(super) const IDLE_INBOUND_MAX: usize = 2;
 
-/// Unrequested pieces go only to a neighbour that lacks at most so many pieces of all blobs (the endgame). Earlier, most of
-/// them would be duplicates.
+/// Unrequested pieces go only to a neighbour that lacks at most this many pieces of all blobs (the endgame). Before
+/// that, most unrequested pieces would be duplicates.
 pub(super) const LAST_PIECES: usize = 4;
 
-/// A blob whose pieces have given way to others for this long sends the next one, so that no transfer stands still.
+/// If a blob has been passed over in favour of other blobs for this long, its piece is sent next, so that no transfer
+/// stands still.
 pub(super) const PASSED_OVER_MAX: Duration = Duration::from_secs(1);
 
-/// The same limit for a piece that other nodes can send too. Many small layers would otherwise fill the link of a
-/// source with repetitions.
+/// Replaces `PASSED_OVER_MAX` for a piece that other nodes can send too. Many small layers would otherwise fill the
+/// link of a source with repetitions.
 pub(super) const DISPENSABLE_PASSED_OVER_MAX: Duration = Duration::from_secs(8);
 
-/// A neighbour that declined so many pieces gets only those that it asks for. A receiver excludes nodes that send it
+/// A neighbour that declined this many pieces gets only those that it asks for. A receiver excludes nodes that send it
 /// too many unrequested pieces.
 pub(super) const DECLINED_MAX: usize = 2;
 
@@ -55,7 +64,8 @@ struct Rank {
     is_unplaced: bool,
     /// The pieces in flight from this node to the receiver.
     unconfirmed: usize,
-    /// Zero on a source, which sends each piece once before it repeats any, also to busy neighbours.
+    /// The receiver's load, but zero if this node is a source. A source sends each piece once before it repeats any,
+    /// even if that means sending to busy neighbours.
     load_if_relaying: Load,
     /// The receiver asked another node for the piece.
     is_unrequested: bool,
@@ -102,7 +112,8 @@ pub struct Urgency {
     is_dispensable: bool,
     /// No client of the receiver waits for the blob.
     is_background: bool,
-    /// The pieces that the receiver lacks. A client asks for its next layer when one is complete.
+    /// The number of pieces that the receiver lacks. Nearly complete blobs go first, because a client asks for its next
+    /// layer only when one is complete.
     missing: usize,
 }
 
@@ -118,8 +129,8 @@ impl<P: Copy + Ord> Exchange<P> {
         true
     }
 
-    /// Whether a neighbour may get one of the pieces that are here. If not, news from it cannot lead to a transfer, and the
-    /// caller need not rank the pieces of all blobs again.
+    /// Whether a neighbour may get one of this node's pieces. If not, a message from that neighbour cannot lead to a
+    /// transfer, and the caller need not rank the pieces of all blobs again.
     #[must_use]
     pub fn has_piece_for(&self, to: P) -> bool {
         self.neighbours.get(&to).is_some_and(|Neighbour { status, asks, .. }| {
@@ -191,7 +202,7 @@ impl<P: Copy + Ord> Exchange<P> {
         Some((to, piece))
     }
 
-    /// What [`Exchange::choose`] would choose, or an equal piece.
+    /// What [`Exchange::choose`] would choose, or a piece of equal rank.
     pub(super) fn propose(&mut self) -> Option<Choice<P>> {
         let nodes = self.neighbours.keys().copied();
         let giving_way = Vec::from_iter(nodes.filter(|node| !self.has_room_for(*node)));
@@ -218,7 +229,7 @@ impl<P: Copy + Ord> Exchange<P> {
             let inbound = if has_low_latency { all_blobs.inbound } else { 0 };
             let ahead = if self.is_source { all_blobs.sent } else { all_blobs.sent / AHEAD_PIECES };
             let load = Load { ahead, inbound };
-            // A source is spared: others can send most of what its neighbours lack.
+            // A source sends no unrequested pieces, because other nodes can send most of what its neighbours lack.
             let may_send_unasked = has_low_latency
                 && is_unplaced
                 && !self.is_source
@@ -251,7 +262,7 @@ impl<P: Copy + Ord> Exchange<P> {
                     _ => ties = 1,
                 }
                 // Break ties at random, so that different senders choose differently. A single receiver gets the pieces
-                // in their order, which its clients can read at once.
+                // in their order, so that its clients can read them at once.
                 if ties == 1 || (!has_one_receiver && self.random.u32(0..ties) == 0) {
                     best = Some((rank, *to, piece));
                 }
@@ -271,8 +282,8 @@ impl<P: Copy + Ord> Exchange<P> {
         Some(Choice { to, piece, urgency })
     }
 
-    /// Records that a piece was written completely, or given up. A single receiver may get another before it confirms
-    /// this one.
+    /// Records that a piece was written completely, or given up. If only one neighbour lacks pieces, it may get another
+    /// piece before it confirms this one.
     pub fn written(&mut self, to: P) {
         if let Some(neighbour) = self.neighbours.get_mut(&to) {
             neighbour.unwritten = neighbour.unwritten.saturating_sub(1);

@@ -1,4 +1,5 @@
-//! The messages about builds, and the choice of the latest one. No I/O.
+//! Chooses the latest *build*, the image that a member's container engine has under a tag, and defines the messages
+//! about builds. The member with that engine is the *builder*. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +12,28 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Build {
     /// The id of the member whose engine has the image.
     pub(super) builder: String,
-    /// Its digest in the engine.
+    /// The image's digest in the engine.
     pub(super) image: Digest,
-    /// The time in its config, in milliseconds since 1970.
+    /// The creation time in the image's config, in milliseconds since 1970.
     pub(super) built_ms: u64,
-    /// When the builder first saw it under the tag. Reproducible builds differ only in this time.
+    /// When the builder first saw the image under the tag. Reproducible builds differ only in this time.
     pub(super) seen_ms: u64,
-    /// The digest under which it is served, once the builder has compressed it.
+    /// The digest under which the image is served, once the builder has compressed it.
     pub(super) manifest: Option<Digest>,
 }
 
 /// The response to `GET /peer/v1/builds`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BuildAnswer {
-    /// What the engines of the member have now.
+    /// The build that the member's engines have now.
     pub(super) own: Option<Build>,
     /// Set if an engine that offers the repository does not answer.
     pub(super) failure: Option<String>,
-    /// What the member has served last, and has in its store.
+    /// The build that the member served last, if it is still in the member's store.
     pub(super) stored: Option<Build>,
 }
 
-/// The latest build, and the member that has named it. A stored build counts only while its builder gives no answer.
+/// The latest build, and the member that has reported it. A stored build counts only while its builder gives no answer.
 pub(super) fn choose(answers: &BTreeMap<NodeId, BuildAnswer>) -> Option<(NodeId, &Build)> {
     let mut by_builder = BTreeMap::<&str, (NodeId, &Build)>::new();
     for (node, answer) in answers {
@@ -42,7 +43,8 @@ pub(super) fn choose(answers: &BTreeMap<NodeId, BuildAnswer>) -> Option<(NodeId,
         };
         let of_absent_builder = answer.stored.iter().filter(|build| !has_answered(build));
         for build in answer.own.iter().chain(of_absent_builder) {
-            // Compare by `seen_ms`, not by `built_ms`: a builder may have gone back to an earlier image.
+            // Keep one build per builder. Compare by `seen_ms`, not by `built_ms`, because a builder may have gone back
+            // to an earlier image.
             if by_builder.get(&*build.builder).is_none_or(|(_, other)| other.seen_ms < build.seen_ms) {
                 by_builder.insert(&build.builder, (*node, build));
             }

@@ -13,18 +13,18 @@ const FILE: &str = "builds";
 /// The maximum number of records, of up to 700 bytes each. The least recently changed record is dropped first.
 const RECORDS_MAX: usize = 2_000;
 
-/// What this node remembers of a name.
+/// What this node remembers about one tag of a repository.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KnownBuild {
     /// The build that this node's engine had when it was last asked.
     pub(super) own: Option<Build>,
-    /// The build that this node served last; `None` again once the builder has withdrawn it.
+    /// The build that this node served last; `None` again once the member that built it no longer offers it.
     pub(super) served: Option<Build>,
 }
 
 pub(super) struct Records {
     state: State,
-    /// In the order of their last change.
+    /// The records in the order of their last change, the oldest first.
     records: Mutex<Vec<(RepositoryName, Tag, KnownBuild)>>,
     /// Held while the file is written, so that an earlier state cannot replace a later one.
     saving: tokio::sync::Mutex<()>,
@@ -42,7 +42,7 @@ impl Records {
         Some(record.clone())
     }
 
-    /// Changes the record of a name, and returns it.
+    /// Changes the record of a tag, saves the file if the record differs, and returns the record.
     pub(super) async fn change(
         &self,
         repository: &RepositoryName,

@@ -1,5 +1,6 @@
-//! The permits of this guest, and those that other guests have shown. A permit is a member's signed statement that a
-//! guest may read a blob. Permits alone decide which guest gets a blob.
+//! The permits of this guest (a node that pulls through a swarm without being a member), and those that other guests
+//! have shown to it. A permit is a member's signed statement that a guest may read a blob. Permits alone decide which
+//! guest gets a blob.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Clock, Lru};
 use dockless_transport::Permit;
 
-/// The number of remembered permits of this guest: the layers of the pulls of some minutes.
+/// The number of remembered permits of this guest: enough for the layers that it pulls in a few minutes.
 const OWN_MAX: usize = 2_000;
 
 /// The number of remembered permits of other guests, about 150 bytes each.
@@ -16,7 +17,9 @@ const SHOWN_MAX: usize = 20_000;
 
 pub struct Permits {
     clock: Arc<dyn Clock>,
+    /// The id of this guest.
     node: NodeId,
+    /// The key that must have signed each permit.
     issuer: NodeId,
     /// This guest's permits, each with the repository from which a client pulls the blob.
     own: Lru<Digest, (RepositoryName, Permit)>,
@@ -29,7 +32,7 @@ impl Permits {
         Self { clock, node, issuer, own: Lru::new(OWN_MAX), shown: Lru::new(SHOWN_MAX) }
     }
 
-    /// Records a permit that a member has sent; `None` if it is invalid.
+    /// Records and returns a permit that a member has issued to this guest; `None` if it is invalid.
     pub(crate) fn keep_own(&self, repository: &RepositoryName, text: &str) -> Option<Permit> {
         let permit = self.verify(&self.node, text)?;
         self.own.insert(permit.digest.clone(), (repository.clone(), permit.clone()));
