@@ -1,7 +1,8 @@
 //! Requests and caches the members' reports on their transfers, for the page that shows a rollout to the operator.
 //!
-//! A rollout fills the link of its sender, so requests to and from that member wait behind layers. A request therefore
-//! outlives the page load that caused it, and the next load shows its result.
+//! In a rollout, many members pull the same image. This saturates the link of the member that sends the layers, so
+//! requests to and from that member are slow. A request therefore outlives the page load that caused it, and the next
+//! load shows its result.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,16 +16,16 @@ use dockless_runtime::{Lru, timeout};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The maximum number of members that are asked. The page that shows them asks again every few seconds.
+/// The maximum number of members that are asked for a report. The page asks again every few seconds.
 pub(crate) const MEMBERS_MAX: usize = 50;
 
-/// The maximum number of layers that one node reports, and that it is asked about. Images have at most 127.
+/// The maximum number of layers in a report or in a request for one. Images have at most 127 layers.
 pub(crate) const LAYERS_MAX: usize = 128;
 
 /// How long a page waits for a report.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 
-/// The time limit for a request, and how long its report is shown in place of a newer one.
+/// The time limit for a request. A cached report is also shown for at most this long.
 const REPORT_MAX: Duration = Duration::from_secs(15);
 
 /// The reports, and the requests for them.
@@ -57,7 +58,7 @@ impl Reports {
         (clock.monotonic() < at + REPORT_MAX).then_some(progress)
     }
 
-    /// Asks a member, unless that is under way.
+    /// Requests a member's report, unless a request is already running. The returned channel closes when it ends.
     fn request(self: &Arc<Self>, node: NodeId, layers: &BTreeSet<Digest>) -> watch::Receiver<()> {
         let mut requests = self.requests.lock();
         requests.retain(|_, request| request.has_changed().is_ok());

@@ -1,8 +1,9 @@
 //! Spreads a new secret of the swarm (a rotation) by gossip. No node knows all members, so each node vouches for the
 //! members that it knew before.
 //!
-//! A member that the gossip has missed asks for the secret (`watch`), and `generation` decides between concurrent
-//! rotations.
+//! A rotation may exclude members, which then do not get the new secret. A member that the gossip has missed asks for
+//! the secret (see the `watch` module). Each secret has a [`Generation`], which lists the excluded members and decides
+//! between concurrent rotations.
 
 pub(crate) mod late;
 mod watch;
@@ -25,25 +26,31 @@ pub(crate) use dockless_peers::Generation;
 /// The time limit for a member to take a new secret.
 const ROTATED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a member waits before it follows a rotation, because its response uses the old connection.
+/// How long a member waits before it follows a rotation, because its response to the sender still needs the old
+/// connection.
 pub(crate) const ROTATION_DELAY: Duration = Duration::from_millis(200);
 
-/// How long a rotation may take to arrive, the difference of the clocks included.
+/// How long a rotation may take to arrive, including the clock skew between the nodes.
 const OVERDUE_AFTER_MS: u64 = 3_000;
 
-/// The number of members that a rotation lists as told already.
+/// The maximum number of members that a rotation lists as already informed.
 const TOLD_MAX: usize = 256;
 
-/// Whether a rotation may have been on its way for long, as through a partition. This node may then have taken changes
-/// from an excluded machine, so it asks for the secret as any member that was away.
+/// Whether a rotation may have been delayed for a long time, for example by a partition.
+///
+/// This node may then have accepted changes from an excluded machine, so it must ask for the secret like a member that
+/// was offline.
 pub(crate) fn is_overdue(peers: &Peers, sender: &NodeId, rotation: &Rotation) -> bool {
     let Some(Gossip { generation: Some(generation), age_ms, .. }) = &rotation.gossip else { return false };
     let due_ms = generation.issued_ms.saturating_add(*age_ms).saturating_add(OVERDUE_AFTER_MS);
     peers.runtime.clock.unix_ms() > due_ms || !peers.member(sender).connected
 }
 
-/// The members that may get a new secret from this node: those that it has met until `until_ms`, and the `vouched`
-/// ones. An excluded machine could return under a new key afterwards.
+/// The members that may get a new secret from this node: those that it first met no later than `until_ms`, and the
+/// `vouched` ones.
+///
+/// A member that was met later could be an excluded machine with a new key. This function also records the excluded
+/// members as departed.
 pub(crate) fn trusted_members(
     peers: &Peers,
     generation: &Generation,
@@ -55,7 +62,7 @@ pub(crate) fn trusted_members(
             peers.note_departure(node);
         }
     }
-    // A time in the future is from before the clock was set back.
+    // The range ends now, because a meeting time in the future was recorded before the clock was set back.
     let doubtful = until_ms.saturating_add(1)..=peers.runtime.clock.unix_ms();
     let mut known = peers.discovery.members();
     known.retain(|member| {
@@ -65,7 +72,8 @@ pub(crate) fn trusted_members(
     known
 }
 
-/// Passes a rotation on to the connected members. Returns the ids of all that may get the new secret from this node.
+/// Passes a rotation on to the connected members. Returns the ids of all members that may get the new secret from this
+/// node.
 pub(crate) async fn spread_rotation(
     peers: &Peers,
     rotation: Rotation,
@@ -73,7 +81,8 @@ pub(crate) async fn spread_rotation(
 ) -> Vec<String> {
     let Rotation { token, mut members, gossip } = rotation;
     members.retain(|id| !generation.excluded.contains_key(id));
-    // An earlier release has told all members itself, and does not say which ones it has shut out.
+    // A rotation without gossip comes from an earlier release, and is not passed on. Its sender has told all members
+    // itself, and does not say which members it has excluded.
     let Some(Gossip { age_ms, without, told, replaces_keys, replaces, .. }) = gossip else { return members };
     let issued_ms = peers.runtime.clock.unix_ms().saturating_sub(age_ms);
     let mut known = trusted_members(peers, generation, issued_ms, &members);
@@ -96,7 +105,8 @@ pub(crate) async fn spread_rotation(
         .iter()
         .map(|member| peers.client.ask(&member.node, post("/peer/v1/rotate", &passed), ROTATED_WITHIN));
     for (member, answer) in known.iter().zip(join_all(telling).await) {
-        // Later on, many members refuse the old secret because they have the new one.
+        // Only the origin of the rotation warns. On later hops, failures are normal: many members already have the new
+        // secret and refuse the old one.
         if is_origin && let Err(error) = answer {
             tracing::warn!(member = %label(member), %error, "sending the new secret to a member failed; it can fetch it when it reconnects");
         }
@@ -108,13 +118,14 @@ pub(crate) async fn spread_rotation(
 /// The file with a [`StoredGeneration`].
 pub(crate) const GENERATION_FILE: &str = "generation";
 
-/// The file with a [`LateExclusion`] by id, until its consequences are stored.
+/// The file that maps the ids of excluded machines to their [`LateExclusion`]. It is kept until the changes from these
+/// machines have been taken back.
 pub(crate) const LATE_FILE: &str = "late_exclusions";
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct StoredGeneration {
-    /// The fingerprint of the secret that the generation belongs to. With another secret, the node may be in another
-    /// swarm.
+    /// The fingerprint (hash) of the secret that the generation belongs to. The generation is ignored if the node has
+    /// another secret, because the node may then be in another swarm.
     pub(crate) secret: String,
     pub(crate) generation: Generation,
 }

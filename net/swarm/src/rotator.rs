@@ -1,4 +1,8 @@
-//! Switches a member to a new secret, and takes back what it has learned from machines that were excluded meanwhile.
+//! Switches a member to a new secret of the swarm (a rotation).
+//!
+//! A rotation may exclude machines, which then do not get the new secret. A member that learns of an exclusion late
+//! takes back the changes that it has accepted from that machine meanwhile. Each secret has a [`Generation`], which
+//! numbers the secret and lists the exclusions. A fingerprint identifies a secret without revealing it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,6 +51,7 @@ impl Rotator {
             excluded.push(ExcludedMember { id: member.node.to_string(), name: member.name });
         }
         if !excluded.is_empty() {
+            // Mark all images as used now, because the excluded members can no longer report their pulls.
             running.peers.registry.retention().note_lost_uses().await?;
         }
         let gossip = Gossip {
@@ -73,7 +78,7 @@ impl Rotator {
         )
     }
 
-    /// After `delay`, passes on the new secret that a member has sent, and switches to it.
+    /// Follows a rotation that a member has sent: waits for `delay`, passes the new secret on, and switches to it.
     pub(crate) async fn follow(
         &self,
         sender: NodeId,
@@ -85,7 +90,8 @@ impl Rotator {
         let replaced = named_secret.or_else(|| Some(fingerprint(&self.connection.running()?.token)));
         let _changing = self.connection.changing.lock().await;
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
-        // Ignore this rotation if another came first. This node then loses the members that follow it, and asks them.
+        // Ignore this rotation if another one came first. This node then loses its connections to the members that
+        // follow the ignored rotation, and asks them about their secret.
         let is_outdated = replaced != Some(fingerprint(&running.token));
         if is_outdated
             || running.token.secret == token.secret
@@ -93,9 +99,11 @@ impl Rotator {
         {
             return Ok(());
         }
-        // Sleep under the lock, or the node could fetch the secret meanwhile and never learn who was shut out.
+        // Sleep under the lock, because the node could otherwise fetch the secret meanwhile and never learn who was
+        // excluded.
         self.connection.runtime.clock.sleep(delay).await;
-        // This node replaces the exposed keys unless the origin of the rotation does.
+        // Excluded machines may know the keys that sign login tokens and seal scan results. This node replaces these
+        // keys, unless the origin of the rotation does so.
         let must_replace_keys = rotation.gossip.as_ref().is_some_and(|gossip| !gossip.replaces_keys);
         self.pass_on(running, sender, token, rotation).await?;
         if must_replace_keys {
@@ -104,7 +112,7 @@ impl Rotator {
         Ok(())
     }
 
-    /// Tells the connected members of the successor of this node's secret, and switches to it.
+    /// Sends the new secret to the connected members, and switches to it.
     async fn pass_on(
         &self,
         running: Arc<Running>,
@@ -131,7 +139,8 @@ impl Rotator {
         self.switch(running, token, members, generation).await
     }
 
-    /// Reconnects with a new secret, which `members` may get from this node by proving the present secret.
+    /// Reconnects with a new secret. The `members` may later fetch it from this node by proving that they have the old
+    /// secret.
     async fn switch(
         &self,
         running: Arc<Running>,
@@ -140,7 +149,8 @@ impl Rotator {
         generation: Generation,
     ) -> Result<(), SwarmError> {
         let until_ms = self.connection.runtime.clock.unix_ms() + FORMER_KEPT.as_millis() as u64;
-        // A node that crashes between the next steps needs a stored token, even if its own came from the configuration.
+        // Store the old token first, even if it came from the configuration, because a node that crashes between the
+        // next steps needs a stored token.
         self.connection.state.keep_token(&running.token).await?;
         self.connection.state.keep_former(&running.token, members, until_ms).await?;
         running.save_members(&self.connection.state).await?;
@@ -170,7 +180,7 @@ impl Rotator {
         }
     }
 
-    /// Repeats a reconnection that has failed, or else waits for the next one.
+    /// Retries a failed reconnection. If none has failed, waits until the node connects to a swarm.
     async fn connect_after_failure(&self) {
         if self.connection.failed_reconnection.lock().is_none() {
             return self.connection.connected.notified().await;
@@ -210,10 +220,11 @@ impl Rotator {
         let own = running.secrets.generation();
         let now_ms = self.connection.runtime.clock.unix_ms();
         let (Step::Learn(generation) | Step::Follow(generation) | Step::Renew(generation)) = &news.step;
-        // A new member has never met those that were excluded before.
+        // Used to skip exclusions of machines that this node never met, such as those from before it joined.
         let has_met = |id: &str| id.parse().is_ok_and(|node| peers.discovery.member(&node).is_some());
 
-        // Find the exclusions that this node has missed, each with its time by the other clock and by this one.
+        // Find the exclusions that this node has missed, each with its time by the other member's clock and by this
+        // node's clock.
         let mut late: BTreeMap<String, LateExclusion> = self.connection.state.load(LATE_FILE).await;
         let is_known_secret = matches!(news.step, Step::Learn(_));
         let missed = generation.beyond(&own).filter(|(id, _)| !is_known_secret || has_met(id));

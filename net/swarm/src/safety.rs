@@ -1,7 +1,8 @@
 //! Measures whether a swarm is safe, that is, whether everything is copied to members that answer now.
 //!
-//! The status, the problems, the metric, leaving and stopping read it here. A new member's readiness follows from the
-//! same confirmations (`share`).
+//! The result is used for the status, the list of problems and a metric, and when the node leaves or stops. A replica
+//! counts once its member has confirmed it. The `share` module uses the same confirmations to decide when a new member
+//! is ready.
 
 pub(crate) mod share;
 
@@ -21,11 +22,11 @@ use crate::heartbeats::Heartbeats;
 use crate::replication::{Replication, UnderReplicated};
 
 pub(crate) use self::share::{Newcomers, Share};
-/// The time between two counts, for each ten thousand repositories.
+/// The pause between two counts of the replicas. It grows by this much for every `COUNTED_AT_ONCE` repositories.
 const COUNTED_EVERY: Duration = Duration::from_secs(4);
 const COUNTED_AT_ONCE: usize = 10_000;
 
-/// The number of quiet members with replicas that get a heartbeat before a count.
+/// The maximum number of members that get a heartbeat before a count. Those that have been quiet longest are chosen.
 const QUIET_MAX: usize = 4;
 
 /// A machine without power may count as connected for this long.
@@ -76,7 +77,7 @@ impl Census {
         self.missing().next().is_none() && !self.lacks_accounts
     }
 
-    /// The repositories that would lose more than one of their wanted replicas with this node, or the last one.
+    /// The repositories that, without this node, would lack more than one of their wanted replicas or have none left.
     pub(crate) fn relying_on_this_node(&self) -> impl Iterator<Item = &UnderReplicated> {
         self.short
             .iter()
@@ -90,6 +91,7 @@ impl Safety {
     pub(crate) async fn measure(&self) -> Result<Census, Error> {
         let own = usize::from(!self.peers.is_cache());
         let wanted = self.wanted();
+        // A sharer is a storage member that shares the accounts and settings with this node.
         let is_sharer = |member: &Member| {
             self.peers.sharing.shares_accounts && member.shares_accounts && !member.is_cache
         };
@@ -109,6 +111,7 @@ impl Safety {
             lacks_accounts: with_accounts.count() < known_sharers.min(wanted.saturating_sub(own).max(1)),
             short: self.replication.under_replicated(Some(&answers.into_keys().collect()))?,
         };
+        // Clear the shortages that have ended. Only the regular count adds new ones.
         let short_now = BTreeSet::from_iter(census.missing().map(|entry| &entry.repository));
         let mut missing = self.missing.lock();
         missing.at_last_count.retain(|name| short_now.contains(name));
@@ -151,7 +154,7 @@ impl Safety {
                 .call(quiet.into_iter().rev().take(QUIET_MAX).map(|(_, node)| node).collect())
                 .await;
             self.forget_replaced().await;
-            // The ledger reports its own failure.
+            // Skip this count after an error. The metadata store reports its own failures.
             let Ok(short) = self.replication.under_replicated(None) else { continue };
             let census = Census { wanted: self.wanted(), short, lacks_accounts: false };
             let short_now = BTreeSet::from_iter(census.missing().map(|entry| entry.repository.clone()));
@@ -161,7 +164,7 @@ impl Safety {
         }
     }
 
-    /// Forgets the members whose machines answer under a new id, as after the loss of their disks.
+    /// Forgets each lost member whose machine now answers under a new id, for example because its disk was replaced.
     async fn forget_replaced(&self) {
         let lost = self.peers.discovery.select(|member| (!member.is_reachable()).then(|| member.clone()));
         for old in lost.iter().filter(|old| !old.name.is_empty()) {

@@ -29,7 +29,10 @@ impl SwarmSource {
         Arc::new(Self { swarm, traits })
     }
 
-    /// As [`Swarm::running_for`], for blobs. Guests share no repositories, but they share blobs under permits.
+    /// The running parts of this node, if it may fetch blobs of the repository from other nodes.
+    ///
+    /// Unlike [`Swarm::running_for`], this includes guests, which pull from a swarm without being members. Guests share
+    /// no repositories, but they send each other blobs if a member has signed a permit.
     fn running_for_blobs(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
         self.swarm
             .running_for(repository)
@@ -99,7 +102,8 @@ impl Source for SwarmSource {
         running.downloader.delta(request, sender).await
     }
 
-    /// The ledger already has the tags of other members. This returns the tags of images that only their engines have.
+    /// Returns the tags of images in the container engines of other members. The tags in their registries are already
+    /// in this node's metadata store.
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
         let Some(running) = self.swarm.running_for(&context.repository) else { return Ok(None) };
         let mut members = running.locator.sources_of_names(&context.repository).await;
@@ -120,7 +124,8 @@ impl Source for SwarmSource {
         limit: usize,
     ) -> Option<Page<RepositoryName>> {
         Some(match self.swarm.connection.running() {
-            // The members of an agent have only cached copies, which are not its owner's.
+            // An agent (a node that only caches upstream registries) lists nothing for its owner, because the other
+            // members have only cached copies, which do not belong to that owner.
             Some(running) if *principal != Principal::Owner || !running.peers.sharing.settings.is_agent => {
                 running.peers.page_of_repositories(last, limit).await
             }

@@ -1,4 +1,7 @@
-//! The type [`Swarm`]: the membership of a node, and what the rest of the node may ask of it.
+//! The type [`Swarm`]: the membership of a node, and the operations that the rest of the node can call.
+//!
+//! A swarm is a peer-to-peer group of nodes that share a secret and replicate each other's images. A token contains
+//! that secret and the addresses of some members.
 
 pub(crate) mod agents;
 mod guests;
@@ -53,8 +56,8 @@ impl std::fmt::Debug for Swarm {
 }
 
 impl Swarm {
-    /// A node that stores its membership in `directory`. Connections of other members are sent to `connections`; the
-    /// receiver answers their HTTP requests.
+    /// Creates the membership, whose state is stored in `directory`. Connections of other members are sent to
+    /// `connections`, whose receiver must answer their HTTP requests.
     #[must_use]
     pub fn new(
         runtime: Runtime,
@@ -80,13 +83,14 @@ impl Swarm {
         self.connection.token()
     }
 
-    /// Lets plans of merges show their effects. Only the first call has an effect.
+    /// Sets the `forecast` that predicts the effects of merging this node's accounts with those of the swarm. Later
+    /// calls are ignored.
     pub fn forecast_with(&self, forecast: Weak<dyn Forecast>) {
         self.merges.forecast.get_or_init(|| forecast);
     }
 
-    /// Sets the registry whose content is shared, and the engines whose images are offered. Must be called once before
-    /// the node joins a swarm.
+    /// Sets the registry whose content is shared, and the container engines whose images are offered. Must be called
+    /// once before the node joins a swarm.
     pub fn attach(&self, registry: InternalRegistry, engines: Vec<Arc<dyn Source>>) {
         // A second call has no effect.
         let _ = self.connection.registry.set((registry, engines));
@@ -108,7 +112,8 @@ impl Swarm {
     /// [`SwarmError`]. It is not an error if no other member answers.
     pub fn start(self: &Arc<Self>, token: Option<Token>) -> BoxFuture<'_, Result<(), SwarmError>> {
         Box::pin(async move {
-            // Other guests have no say in the secret or key of a guest.
+            // A guest pulls from a swarm without being a member. It skips the tasks below, because other guests must
+            // not change its secret or key.
             if let (Some(_), Some(token)) = (self.connection.guest.get(), &token) {
                 return self.connection.run(token.clone(), JoinKind::Joiner).await;
             }
@@ -118,8 +123,8 @@ impl Swarm {
             AccountUpkeep::start(self.connection.clone(), self.rotator.clone());
             let _changing = self.connection.changing.lock().await;
             if self.connection.state.exists(LEFT_BEHIND_FILE).await? {
-                // The old file would pass for the result of this run. A failure to remove it must not keep the node
-                // from starting.
+                // Remove the list of repositories that were unreplicated at the last stop, because it could be mistaken
+                // for the result of this run. A failure must not keep the node from starting.
                 let _ = self.connection.state.remove(LEFT_BEHIND_FILE).await;
             }
             let registry = self.connection.registry.get().map(|(registry, _)| registry);
@@ -137,6 +142,8 @@ impl Swarm {
                 Some(token) => {
                     let stored = self.connection.state.token().await.ok().flatten();
                     if stored.is_some_and(|stored| stored.secret != token.secret) {
+                        // The configured token may belong to another swarm, so do not give it to nodes with former
+                        // secrets.
                         self.connection.state.expire_former().await?;
                     }
                     Some(token)
@@ -145,8 +152,8 @@ impl Swarm {
             };
             let Some(token) = token else { return Ok(()) };
             self.connection.run(token.clone(), JoinKind::Returner).await?;
-            // Store the token: if it were started alone, without the configured token, this node would accept logins
-            // that the swarm has revoked.
+            // Store the token. Otherwise, if this node were later started without the configured token, it would run
+            // alone and accept logins that the swarm has revoked.
             let stored = self.connection.state.token().await.ok().flatten();
             let is_stored = stored.is_some_and(|stored| stored.secret == token.secret);
             if self.connection.accounts.is_shared()
@@ -178,7 +185,7 @@ impl Swarm {
             if running.token.secret != token.secret {
                 return Err(SwarmError::Joined);
             }
-            // The addresses of all members may have changed.
+            // The node is already in this swarm. Try the token's addresses, because all members may have moved.
             running.peers.discovery.bootstrap(token.addresses).await;
             return Ok(());
         }
@@ -216,14 +223,14 @@ impl Swarm {
         self.connection.stop();
         self.connection.under_replicated.set(0);
         running.peers.registry.set_member(None).await?;
-        // The members may have been saved once more before the parts stopped. The next swarm would list them.
+        // Remove the member list again, because a background task may have saved it before it stopped. The node would
+        // otherwise list these members in its next swarm.
         Ok(self.connection.state.remove("members").await?)
     }
 
     /// Removes a member that is gone for good from the lists of all members. Returns its id.
     ///
-    /// # Errors
-    /// [`SwarmError`], unless the name or id matches exactly one member, which does not answer.
+    /// # Errors [`SwarmError`], if the name or id does not match exactly one member, or if that member still answers.
     pub async fn forget(&self, name: &str) -> Result<NodeId, SwarmError> {
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
         let node = find_member(&running.peers.discovery.members(), name)?.node;

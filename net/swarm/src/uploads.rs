@@ -1,5 +1,6 @@
-//! Connects the [`shared_uploads`] of the store with the other members: `/peer/v1/upload` finds an upload, and a
-//! connection of its own carries the bytes.
+//! Lets a client continue a blob upload on another member than the one that holds it (see [`shared_uploads`]).
+//!
+//! A request to `/peer/v1/upload` finds the holder, and a separate connection then carries the bytes.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -16,10 +17,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// The beginning of a connection for an upload. HTTP requests never begin like this.
+/// The first bytes on a connection for an upload. HTTP requests never begin like this.
 pub(crate) const INTRODUCTION: &[u8; 9] = b"UPLOAD/1 ";
 
-/// The uploads of this node, and where those of others are.
+/// The uploads of this node, and a cache of which member holds each other upload.
 #[derive(Default)]
 pub(crate) struct Uploads {
     pub(crate) own: OnceLock<Arc<dyn BlobStore>>,
@@ -48,7 +49,7 @@ async fn status_on(peers: &Peers, member: &Member, id: &UploadId) -> Option<(Nod
 }
 
 /// Whether this node and a member may continue each other's uploads to a repository. Each relies on the other to have
-/// checked the client, which guests cannot do.
+/// authorized the client. Guests, which are not members, cannot do that.
 fn shares_uploads(peers: &Peers, member: &Member, repository: &RepositoryName) -> bool {
     peers.guest.is_none()
         && peers.sharing.trusts_names_of(member)
@@ -83,7 +84,7 @@ impl Uploads {
         None
     }
 
-    /// An upload of this node that a member may continue.
+    /// The status of an upload on this node; `None` unless the upload exists and the member may continue it.
     async fn status_for(&self, peers: &Peers, node: &NodeId, id: Option<UploadId>) -> Option<UploadStatus> {
         let status = self.own.get()?.upload(&id?).await.ok()?;
         let member = peers.discovery.reach(node).await?;

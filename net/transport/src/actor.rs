@@ -1,4 +1,7 @@
-//! The task that runs libp2p: it maintains connections and executes the commands of the handles.
+//! The task that runs libp2p: it maintains connections and executes the commands that `Discovery` handles send.
+//!
+//! The members are the other nodes of the swarm. A member is *lost* while it cannot be reached. The bootstrap names are
+//! the configured host names or addresses at which a node looks for members.
 
 mod links;
 
@@ -42,17 +45,19 @@ use crate::transport::{ip_address, multiaddr, socket_address};
 
 pub(crate) const KADEMLIA: StreamProtocol = StreamProtocol::new("/dockless/kad/1");
 
-/// The maximum number of members that a lookup queues for its caller: the answers of forty members.
+/// The maximum number of members that a lookup queues for its caller. This is enough for forty full answers.
 pub(crate) const FOUND_MAX: usize = 40 * NAMED_MAX;
 
 /// The number of concurrent queries of a lookup, on disjoint paths. If 20 % of the members are malicious, eight paths
 /// succeed in 99 of 100 cases among ten thousand nodes (Baumgart and Mies, S/Kademlia).
 const PATHS: usize = 8;
 
-/// How often the Kademlia table is refreshed, which connects to some hundred members. New members introduce themselves.
+/// How often the Kademlia table is refreshed, which connects to a few hundred members. This can be rare, because new
+/// members introduce themselves.
 const REFRESH_EVERY: Duration = Duration::from_secs(3600);
 
-/// The number of addresses of one bootstrap name that are dialled at a time. A headless service names all members.
+/// The number of addresses of one bootstrap name that are dialled at a time. The name of a headless Kubernetes Service
+/// resolves to all members.
 const NAMED_DIALS_MAX: usize = 16;
 
 /// The maximum size of a message: a response with 84 members, each of which may have ten relayed addresses.
@@ -61,25 +66,28 @@ const MESSAGE_BYTES_MAX: usize = 128 << 10;
 /// The lifetime of provider records. Twice the time between announcements.
 const RECORD_HOLDS: Duration = Duration::from_secs(24 * 3600);
 
-/// The interval between pings on each connection, and their timeout. It is long, because closing the connections of an
-/// overloaded machine would cause new handshakes.
+/// The interval between pings on each connection.
 const PING_EVERY: Duration = Duration::from_secs(15);
+/// The timeout of a ping. It is long, because closing the connections of an overloaded machine would cause new
+/// handshakes.
 const PING_MAX: Duration = Duration::from_secs(20);
 
 /// The timeout for a query of a lookup. The queries on a path are sequential, so each member that does not respond
 /// delays the path by this time.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 
-/// How often the node tries to reach lost members.
+/// The interval of the periodic work, such as dialling lost members.
 const TICK: Duration = Duration::from_secs(2);
 /// The number of ticks between two removals of expired records.
 const TICKS_PER_SWEEP: u32 = 30;
 
-/// The minimum and maximum time between two attempts to reach a lost member.
+/// The minimum time between two attempts to reach a lost member.
 const RETRY_MIN: Duration = Duration::from_secs(2);
+/// The upper limit of the back-off between two attempts.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
-/// The longest retry delay while few members are lost. With more than ten, the limit is one second per lost member.
+/// The longest retry delay while few members are lost. With more than ten lost members, the limit is one second per
+/// lost member.
 const RETRY_FEW_MAX: Duration = Duration::from_secs(10);
 
 /// A node keeps searching for members while it reaches fewer than this number.
@@ -88,16 +96,16 @@ const FEW: usize = 20;
 /// The maximum duration of a connection relayed for members behind NATs. Its amount of data is not limited, because it
 /// may transfer layers.
 const CIRCUIT_MAX: Duration = Duration::from_secs(3600);
-/// The maximum number of connections relayed by this node, in total and for one member, which needs one for each
-/// member behind another NAT.
+/// The maximum total number of connections that this node relays.
 const CIRCUITS_MAX: usize = 512;
+/// The maximum number of connections relayed for one member, which needs one for each member behind another NAT.
 const CIRCUITS_OF_ONE_MAX: usize = 64;
 
-/// The number of relays used by a node behind a NAT, in case one goes away.
+/// The number of relays that a node behind a NAT uses. It uses more than one, in case a relay goes away.
 const RELAYS: usize = 2;
 /// The number of members that are asked at the same time whether they can connect to this node.
 const ASKED_AT_ONCE: usize = 4;
-/// The minimum age of a connection before conclusions are drawn from it. By then, both ends know each other's
+/// The minimum age of a connection before it affects decisions about relays. By then, both ends know each other's
 /// addresses.
 const SETTLED: Duration = Duration::from_secs(2);
 /// A relayed connection is closed if there is also a direct one, and neither was used for HTTP for this long.
@@ -125,7 +133,7 @@ impl Behaviour {
     }
 }
 
-/// Creates the protocols.
+/// Creates the protocols. `agent` is this node's description of itself, which Identify sends as the agent version.
 pub(crate) fn behaviour(
     settings: &Settings,
     agent: String,
@@ -143,7 +151,7 @@ pub(crate) fn behaviour(
         .set_periodic_bootstrap_interval(Some(REFRESH_EVERY))
         .set_kbucket_inserts(kad::BucketInserts::Manual)
         .set_provider_record_ttl(Some(RECORD_HOLDS))
-        // The records are announced again by their owner, distributed over time.
+        // Disable libp2p's republishing, because each node announces its own records again, spread over time.
         .set_provider_publication_interval(None)
         .set_replication_interval(None)
         .set_publication_interval(None);
@@ -162,6 +170,7 @@ pub(crate) fn behaviour(
         (settings.mdns && listens).then(|| mdns::tokio::Behaviour::new(config, own_peer)).transpose()
     };
     let relay = relay::Config {
+        // 0 means no limit.
         max_circuit_bytes: 0,
         max_circuit_duration: CIRCUIT_MAX,
         max_circuits: CIRCUITS_MAX,
@@ -233,20 +242,24 @@ pub(crate) struct Actor {
     member_search: Retry,
     links: HashMap<PeerId, Vec<Link>>,
     streams: libp2p_stream::Control,
-    /// The schedule for asking members whether they can connect to this node, and their responses.
+    /// The schedule for asking members whether they can connect to this node.
     dial_back: Retry,
+    /// The pending answers to these questions; `None` if a member does not answer.
     dialled_back: FuturesUnordered<BoxFuture<'static, (PeerId, Option<bool>)>>,
     /// The relays of this node.
     relays: HashMap<ListenerId, PeerId>,
     /// Whether this node has a new relay, through which other members behind NATs can now reach it.
     has_new_relay: bool,
-    /// The members that use this node as their relay, and both ends of each connection that it relays.
+    /// The members that use this node as their relay.
     reservations: HashSet<PeerId>,
+    /// Both ends of each connection that this node relays.
     circuits: Vec<[PeerId; 2]>,
+    /// The attempts to connect for which callers are waiting.
     reaching: HashMap<PeerId, Reaching>,
     /// The answers of members that were asked to close their connection.
     parting: FuturesUnordered<BoxFuture<'static, (PeerId, bool)>>,
     addresses: OwnAddresses,
+    /// This node's position in the Kademlia key space.
     position: Position,
     ticks: u32,
 }
@@ -267,7 +280,8 @@ impl Actor {
         transport: Boxed<(PeerId, StreamMuxerBox)>,
         shared: Arc<Shared>,
     ) -> Self {
-        // Connections are closed only by agreement, because any other disconnect means that the member is gone.
+        // Make the idle timeout very long. Unused connections are closed only by agreement, because any other
+        // disconnect is taken to mean that the member is gone.
         let config = swarm::Config::with_executor(Executor(runtime.spawn.clone()))
             .with_idle_connection_timeout(Duration::from_secs(24 * 3600));
         let own_peer = peer_of(&settings.key.id());
@@ -397,7 +411,8 @@ impl Actor {
                 if let Some(relay) = self.relays.remove(&listener_id) {
                     let error = reason.as_ref().err().map(field::display);
                     tracing::info!(member = short_id(&relay), error, "the connection to a relay was lost");
-                    // A relay that refuses this node is not asked again immediately.
+                    // Look for a new relay at once, unless the listener failed: a relay that refuses this node must not
+                    // be asked again immediately.
                     if reason.is_ok() {
                         self.dial_back = Retry::at_once();
                     }
@@ -475,7 +490,8 @@ impl Actor {
             }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
                 tracing::debug!(?peer_id, %error, "a member cannot be reached");
-                // A machine with a new disk has a new key, and may know no other member.
+                // If an unknown node answered at the address, dial that node. A machine with a new disk has a new key,
+                // and may know no other member.
                 if let DialError::WrongPeerId { obtained, address } = &error
                     && node_of(obtained).is_some_and(|node| !self.shared.members().contains_key(&node))
                 {
@@ -595,7 +611,8 @@ impl Actor {
         let sockets: Vec<SocketAddr> = addresses.iter().filter_map(socket_address).collect();
         let is_relayed = self.links.get(peer).is_some_and(|links| links.iter().all(|link| link.is_relayed));
         if is_relayed && !sockets.is_empty() {
-            // Either only one of the nodes is behind a NAT, or both are behind the same one.
+            // Try a direct connection. It works if only one of the nodes is behind a NAT, or if both are behind the
+            // same NAT.
             let direct = sockets.iter().copied().map(multiaddr).collect();
             self.dial_if(PeerCondition::NotDialing, peer, direct);
         }
@@ -613,7 +630,8 @@ impl Actor {
             return;
         }
         let kademlia = &mut self.swarm.behaviour_mut().kademlia;
-        // If a bucket is full, adding an address makes libp2p connect to its oldest member, which is unnecessary.
+        // Skip the member if its Kademlia bucket is full, because adding an address would make libp2p connect
+        // needlessly to the oldest member in that bucket.
         let bucket_max = kad::K_VALUE.get();
         let is_full = kademlia.kbucket(*peer).is_some_and(|bucket| {
             bucket.num_entries() >= bucket_max
@@ -642,7 +660,7 @@ impl Actor {
         match result {
             QueryResult::GetProviders(Ok(GetProvidersOk::FoundProviders { providers, .. })) => {
                 if let Some(find) = self.finds.get_mut(&id) {
-                    // A malicious member may return any number of nodes that do not exist.
+                    // Limit the nodes per answer, because a malicious member may invent any number of them.
                     for node in providers.iter().filter_map(node_of).take(NAMED_MAX + 1) {
                         if find.named.insert(node) {
                             // An error means that the caller has enough results.
@@ -662,7 +680,7 @@ impl Actor {
                     Err(kad::GetClosestPeersError::Timeout { peers, .. }) => peers,
                 };
                 if let Some(found) = self.closest.remove(&id) {
-                    // The caller may no longer wait.
+                    // An error means that the caller has stopped waiting.
                     let _ = found.send(peers.iter().filter_map(|peer| node_of(&peer.peer_id)).collect());
                 }
             }
@@ -709,8 +727,8 @@ impl Actor {
             }
         }
         if self.bootstrap.at <= now && !self.settings.bootstrap.is_empty() {
-            // A name may lead to other members than the connected ones, so it is looked up occasionally even if there
-            // are connections.
+            // Resolve the names occasionally even while this node has connections, because a name may lead to further
+            // members.
             self.bootstrap.at = now + if is_alone { RETRY_MIN } else { RETRY_MAX };
             self.dial_names().await;
         }
@@ -720,7 +738,8 @@ impl Actor {
         self.close_needless_circuits(now);
         self.balance_links(now);
 
-        // Two members that joined at the same time may have missed each other in the first search.
+        // Search again while few members are reachable, because two members that joined at the same time may have
+        // missed each other in the first search.
         let has_few = self.shared.members().values().filter(|member| member.is_reachable()).count() < FEW;
         let kademlia = &mut self.swarm.behaviour_mut().kademlia;
         if self.has_new_relay {
@@ -757,8 +776,8 @@ impl Actor {
         }
     }
 
-    /// Uses a member as a relay if this node can connect to it, but not the other way round. Such a member is outside
-    /// of the NAT and can be reached by others.
+    /// Uses a member as a relay. It is called for a member that this node can dial, but that cannot dial this node.
+    /// Such a member is outside the NAT, so others can reach it.
     fn listen_through(&mut self, relay: PeerId) {
         let links = self.links.get(&relay).into_iter().flatten();
         let Some(address) = links.filter_map(|link| link.dialled.clone()).next() else { return };
@@ -789,8 +808,9 @@ impl Actor {
         }
     }
 
-    /// Connects to the addresses in the configuration.
+    /// Resolves the bootstrap names, and connects to their addresses.
     async fn dial_names(&mut self) {
+        // Whether the names may lead to any node other than this one.
         let mut names_others = false;
         let mut named = Vec::new();
         for name in self.settings.bootstrap.clone() {
@@ -828,8 +848,8 @@ impl Actor {
         self.shared.names_others.store(names_others, Ordering::Relaxed);
     }
 
-    /// Nodes that were discovered on the LAN and are not reachable, until this node has enough members. mDNS reports
-    /// them only once, so failed attempts must be repeated.
+    /// The nodes on the LAN that this node should dial: those that are not reachable yet, but only as many as it still
+    /// needs. mDNS reports a node only once, so failed attempts must be repeated.
     fn missing_neighbours(&self) -> Vec<NodeId> {
         let Behaviour { mdns, mdns_v6, .. } = self.swarm.behaviour();
         let found =
@@ -844,9 +864,10 @@ impl Actor {
         table::closest(self.position, candidates, wanted)
     }
 
-    /// Connects to a node on the same LAN, at the address that it announced. Both nodes discover each other at the
-    /// same moment. If they connected from their listening ports, TCP would merge both attempts into one connection
-    /// without a server.
+    /// Connects to a node on the same LAN, at the address that it announced.
+    ///
+    /// The connection uses a new local port, because both nodes discover each other at the same moment. If they
+    /// connected from their listening ports, TCP would merge both attempts into one connection without a server.
     fn dial_neighbour(&mut self, peer: &PeerId) {
         let options = DialOpts::peer_id(*peer).allocate_new_port();
         let _ = self.swarm.dial(options.build());

@@ -1,6 +1,6 @@
-//! Chooses the addresses that this node announces. A machine can have thousands, such as those of all Services of
-//! Kubernetes, which lead to no other machine. Other members keep only eight addresses of a node, and drop its
-//! description if that exceeds 4 KiB.
+//! Chooses the addresses that this node announces. A machine can have thousands, such as those of all Kubernetes
+//! Services, at which other machines cannot reach it. Other members keep only eight addresses of a node, and drop its
+//! libp2p Identify message if the message exceeds 4 KiB.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -9,16 +9,18 @@ use libp2p::Multiaddr;
 
 use crate::transport::{ip_address, multiaddr, socket_address};
 
-/// The number of addresses for other machines. Members keep one more: the address that worked last.
+/// The maximum number of announced addresses that other machines can dial directly. Members keep one more: the address
+/// that worked last.
 const DIRECT_MAX: usize = 7;
 
-/// The number of loopback addresses: one for each IP version.
+/// The maximum number of announced loopback addresses: one for each IP version.
 const LOOPBACK_MAX: usize = 2;
 
-/// The number of addresses through relays.
+/// The maximum number of announced addresses through relays.
 const RELAYED_MAX: usize = 8;
 
-/// Up to this number of addresses, each change is announced at once. Beyond it, changes are collected.
+/// Up to this number of addresses, each change is announced at once. With more addresses, changes are announced in
+/// batches.
 const FEW: usize = 32;
 
 /// The addresses on which this node listens.
@@ -58,8 +60,8 @@ impl OwnAddresses {
         self.has_changed = true;
     }
 
-    /// Records that a member sees this node at `ip`. Returns true if this node listens there and it was not yet
-    /// confirmed.
+    /// Records that a member sees this node at `ip`. Returns true if this node listens at `ip` and no member had
+    /// confirmed that address before.
     pub(crate) fn confirm(&mut self, ip: IpAddr) -> bool {
         if self.confirmed.contains(&ip) {
             return false;
@@ -94,6 +96,8 @@ impl OwnAddresses {
             if self.confirmed.contains(&address.ip()) { 0 } else { network_sizes[&network(address.ip())] }
         };
         direct.sort_by_key(rank);
+        // Drop the unconfirmed addresses in networks with more than `DIRECT_MAX` local addresses, unless there are no
+        // others.
         if direct.first().is_some_and(|best| rank(best) <= DIRECT_MAX) {
             direct.retain(|address| rank(address) <= DIRECT_MAX);
         }
@@ -112,7 +116,7 @@ impl OwnAddresses {
     }
 }
 
-/// The prefix of an address that the Services of a cluster share: 12 bits in IPv4, and 64 in IPv6.
+/// The prefix of an address that the Services of a Kubernetes cluster share: 12 bits in IPv4, and 64 in IPv6.
 fn network(ip: IpAddr) -> u128 {
     match ip {
         IpAddr::V4(ip) => u128::from(ip.to_bits() >> 20),

@@ -1,16 +1,17 @@
-//! Tracks the addresses that the bootstrap host names resolve to, to tell the operator why a node is not reached.
+//! Tracks the addresses of the bootstrap names: the configured host names at which a node looks for members of its
+//! swarm. This lets the node tell the operator why it cannot reach one of these addresses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 
-/// What is known about a node at a bootstrap address that is not a reachable member.
+/// Why the node at a bootstrap address is not a reachable member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreached {
     /// No handshake was completed.
     Silent,
-    /// Its certificate comes from another secret.
+    /// The node's certificate was derived from another swarm secret.
     OtherSecret,
 }
 
@@ -26,7 +27,7 @@ impl BootstrapAddresses {
         *known = addresses.into_iter().map(with_state).collect();
     }
 
-    /// Records the result of a TLS handshake with any address.
+    /// Records the result of a TLS handshake. Does nothing unless `address` is a bootstrap address.
     pub(crate) fn note_handshake(&self, address: SocketAddr, error: Option<&std::io::Error>) {
         let cause = error.and_then(|error| error.get_ref()?.downcast_ref::<rustls::Error>());
         if let Some(state) = self.0.lock().get_mut(&address) {

@@ -1,5 +1,5 @@
-//! Certificates of a swarm: each member derives the same authority from the secret, and signs its own certificate with
-//! it.
+//! Certificates of a swarm: each member derives the same certificate authority from the shared secret. That authority
+//! then signs the member's own certificate.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use crate::identity::NodeKey;
 use crate::secret::Secret;
 
-/// The suffix of the name in all certificates. Nodes are identified by their keys only. The name identifies the swarm,
-/// so that a port can serve two of them while a secret is replaced.
+/// The suffix of the name in all certificates. Nodes are identified only by their keys. The name identifies the swarm's
+/// secret, so that one port can serve both an old and a new secret.
 const DOMAIN: &str = "dockless.internal";
 
 /// The names of the protocols on the port (ALPN).
@@ -28,11 +28,11 @@ pub(crate) const HTTP_PROTOCOL: &[u8] = b"http/1.1";
 /// For asking a member whether the secret was replaced.
 const SUCCESSOR_PROTOCOL: &[u8] = b"dockless-successor/1";
 
-/// Like `SUCCESSOR_PROTOCOL`, but the response has a [`SecretNote`](crate::SecretNote), and the question may also be
-/// about the current secret.
+/// Like `SUCCESSOR_PROTOCOL`, but the response has a [`SecretNote`](crate::SecretNote), and a node may ask about its
+/// current secret as well as about a replaced one.
 pub(crate) const NOTE_PROTOCOL: &[u8] = b"dockless-successor/2";
 
-/// A PKCS #8 document of an Ed25519 key up to the key itself (RFC 8410, section 7).
+/// The bytes that precede an Ed25519 key in a PKCS #8 document (RFC 8410, section 7).
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// An error while creating a certificate, which only a broken cryptography library can cause.
@@ -125,8 +125,8 @@ impl Certificates {
     }
 }
 
-/// The node at the other end. It is identified by the key that the handshake proved and not by a name in the
-/// certificate, because every member could sign any name.
+/// The node at the other end. It is identified by its public key, which the handshake has verified. A name in the
+/// certificate would prove nothing, because every member can sign any name.
 pub(crate) fn node_behind(certificates: Option<&[CertificateDer<'_>]>) -> Option<NodeId> {
     let (_, certificate) = X509Certificate::from_der(certificates?.first()?).ok()?;
     certificate.public_key().subject_public_key.data.as_ref().try_into().ok().map(NodeId)

@@ -37,7 +37,7 @@ pub enum Accepted {
 }
 
 impl SecureChannel {
-    /// How long a handshake may take across the world.
+    /// The time limit for a handshake. It is long enough for nodes on different continents.
     pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
     /// The channel of the node with `key`. `protocol` is negotiated in the handshake (ALPN).
@@ -86,8 +86,8 @@ impl SecureChannel {
         Ok((node, Box::new(stream)))
     }
 
-    /// As [`SecureChannel::accept`], with the channel whose secret the other node uses. The first channel also accepts
-    /// guests, whose `address` is passed on.
+    /// Like [`SecureChannel::accept`], but picks the channel whose secret the other node uses. The first channel also
+    /// accepts guests. `address` is the remote address, which is recorded for a guest.
     ///
     /// # Errors
     /// As [`SecureChannel::connect`].
@@ -101,6 +101,7 @@ impl SecureChannel {
         {
             return channel.guests.accept(start, address).await.map(Accepted::Guest);
         }
+        // The server name in the handshake is derived from the secret, so it identifies the channel.
         let is_meant = |channel: &Self| start.client_hello().server_name() == Some(&*channel.name.to_str());
         let unknown = || io::Error::new(io::ErrorKind::PermissionDenied, "the node has another secret");
         let index = channels.iter().position(is_meant).ok_or_else(unknown)?;

@@ -1,9 +1,9 @@
 //! Chooses the congestion control of connections between nodes.
 //!
-//! Cubic takes each lost packet for congestion, and almost stops over long distances, so nodes use BBR. But BBR sizes
-//! its window by the shortest round trip. In a LAN it almost stops when a download fills the queue in which its
-//! acknowledgements wait. Agents and guests download while they send, so they keep the system's default for connections
-//! to near nodes.
+//! Cubic treats each lost packet as congestion, and almost stalls over long distances, so nodes use BBR. But BBR sizes
+//! its window by the shortest round trip. In a LAN, a BBR sender almost stalls when a download to the same machine
+//! delays its acknowledgements. Agents and guests (nodes that cache another registry) download while they send, so they
+//! keep the system's default for connections to nearby nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,11 +12,12 @@ use std::time::Duration;
 use dockless_runtime::{Clock, Lru};
 use tokio::net::TcpStream;
 
-/// A node that answers a ping within this time is near. At 1 % loss, cubic still carries about 30 Mbit/s there.
+/// A node that answers a ping within this time is near. At 1 % loss, Cubic still reaches about 30 Mbit/s with this
+/// round trip.
 const NEAR_WITHIN: Duration = Duration::from_millis(5);
 
-/// How long a node counts as near after a fast ping. Full queues delay the pings of a whole rollout, and a laptop may
-/// move.
+/// How long a node counts as near after a fast ping. The time is long, because full queues delay all pings while many
+/// nodes pull an image. It is limited, because a laptop may move.
 const NEAR_FOR: Duration = Duration::from_secs(600);
 
 /// The number of addresses that are remembered: several for each connected node.
@@ -24,6 +25,7 @@ const ADDRESSES_MAX: usize = 1_024;
 
 pub(crate) struct CongestionControl {
     clock: Arc<dyn Clock>,
+    /// Whether this node is an agent or a guest.
     is_agent: bool,
     /// When the node with each address last answered quickly.
     near: Lru<IpAddr, Duration>,
@@ -48,6 +50,7 @@ impl CongestionControl {
         self.near.get(&address.to_canonical()).is_none_or(|at| self.clock.monotonic() > at + NEAR_FOR)
     }
 
+    /// Switches the socket to BBR, unless its remote address is marked as near.
     pub(crate) fn choose(&self, socket: &TcpStream) {
         if socket.peer_addr().is_ok_and(|address| self.needs_bbr(address.ip())) {
             #[cfg(target_os = "linux")]

@@ -1,4 +1,4 @@
-//! HTTP connections to members with known addresses.
+//! Opens TLS connections to swarm members with known addresses, for HTTP or to ask whether the secret was replaced.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::transport::limit_waiting;
 /// The time limit for one address.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
-/// The maximum length of a token with its note, which names all excluded members.
+/// The maximum length of an answer about a secret. The answer has a join token and lists all excluded members.
 const REPORT_BYTES_MAX: u64 = 1 << 20;
 
 /// The delay before the next address is tried in parallel (RFC 8305, section 5).
@@ -50,8 +50,8 @@ pub(crate) async fn direct(
     Err(error)
 }
 
-/// Asks the node at an address about a secret. Returns its id and its response, which is empty if it tells this node
-/// nothing.
+/// Asks the node at an address whether the secret behind `tls` was replaced. Returns the node's id and its response,
+/// which is empty if the node declines to answer.
 pub(crate) async fn successor(
     clock: &dyn Clock,
     tls: &Certificates,
@@ -76,7 +76,7 @@ async fn connect(
     address: SocketAddr,
 ) -> io::Result<PeerStream> {
     let socket = TcpStream::connect(address).await?;
-    // An error means that the connection was lost, which later calls report.
+    // Ignore an error: it means that the connection was lost, and the handshake below reports that.
     let _ = socket.set_nodelay(true);
     limit_waiting(&socket);
     congestion.choose(&socket);

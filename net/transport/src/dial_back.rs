@@ -1,5 +1,5 @@
-//! Finds out whether other members can connect to this node: it opens a stream to a member, which tries the addresses
-//! that this node announced, and answers with one byte: 1 if it succeeded, else 0.
+//! Finds out whether other members can connect to this node. This node opens a stream to a member. The member dials the
+//! addresses that this node announced, and answers with one byte: 1 if it succeeded, else 0.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const DIALS_MAX: usize = 8;
 /// The time limit for an answer: the member may have to try eight addresses that do not answer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// Asks a member; `None` if it does not answer.
+/// Asks a member whether it can connect to this node; `None` if the member does not answer.
 pub(crate) async fn ask(
     clock: &dyn Clock,
     mut streams: libp2p_stream::Control,
@@ -52,7 +52,7 @@ pub(crate) async fn answer(
             let Some(member) = member.filter(|member| !member.addresses.is_empty()) else { return };
             let dialled = dial::direct(clock, certificates, congestion, member.node, &member.addresses).await;
             let mut stream = stream.compat();
-            // The member may no longer wait for the answer.
+            // Ignore errors, because the member may have stopped waiting for the answer.
             let _ = stream.write_u8(u8::from(dialled.is_ok())).await;
             let _ = stream.shutdown().await;
         }

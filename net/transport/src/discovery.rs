@@ -1,4 +1,8 @@
 //! `Discovery`: the handle through which the rest of a node lists, finds and connects to the members of its swarm.
+//!
+//! A connected member *describes* itself: it sends its name, role and addresses. A member is *idle* if its unused
+//! connection was closed, and *lost* if it cannot be reached. The bootstrap names are the configured host names or
+//! addresses at which a node looks for members.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -30,8 +34,8 @@ use crate::shared::{Shared, millis};
 use crate::stream::{IncomingStream, PeerStream};
 use crate::transport::{self, Incoming, Secure, multiaddr};
 
-/// The number of remembered members that are known only from other members' answers: the results of about fifty
-/// lookups.
+/// The capacity of the cache of introduced members, which this node knows only from other members' answers. It holds
+/// the results of about fifty lookups.
 const INTRODUCED_MAX: usize = 2_048;
 
 /// The time limit for connecting to a member that was found by a lookup.
@@ -41,7 +45,7 @@ const REACHED_WITHIN: Duration = Duration::from_secs(3);
 /// connection.
 const DIRECT_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long HTTP then keeps using the existing connection.
+/// How long HTTP keeps using the existing libp2p connection after a direct connection has failed.
 const INDIRECT_FOR: Duration = Duration::from_secs(300);
 
 /// The swarm connections of a node. Clones share them; the node leaves when any clone is closed, or the last clone is
@@ -80,8 +84,8 @@ impl Discovery {
                 usable(&settings.listen, &Vec::from_iter(interfaces.iter().map(if_addrs::Interface::ip)))?;
         }
         for address in &settings.listen {
-            // libp2p shares the port with other processes that allow it, even with another node, so this checks that it
-            // is free.
+            // Check that the port is free, because libp2p would share it with any process that allows that, even with
+            // another node.
             let free = TcpListener::bind(address).map(drop);
             free.map_err(|error| StartError::Listen { address: *address, error })?;
         }
@@ -182,7 +186,7 @@ impl Discovery {
         self.instance
     }
 
-    /// Whether the bootstrap names may lead to another node than this one.
+    /// Whether the bootstrap names may lead to any node other than this one.
     #[must_use]
     pub fn expects_members(&self) -> bool {
         self.shared.names_others.load(Ordering::Relaxed)
@@ -208,8 +212,10 @@ impl Discovery {
         }
     }
 
-    /// HTTP connections to the addresses at which the key of this node has answered since the last call. Each leads to
-    /// a cloned machine with the same key, or to this node through a forwarded port.
+    /// Opens HTTP connections to the addresses at which a node with this node's own key has answered since the last
+    /// call.
+    ///
+    /// Each leads to a cloned machine with the same key, or to this node through a forwarded port.
     pub async fn connect_to_own_key(&self) -> Vec<PeerStream> {
         let mut addresses = Vec::new();
         for (address, is_new) in self.shared.own_key_at.lock().iter_mut() {
@@ -249,7 +255,8 @@ impl Discovery {
         self.shared.members().values().filter_map(read).collect()
     }
 
-    /// Sets the members that stay in the table, and how often each is probed while it is idle, if at all.
+    /// Sets the members that are never evicted from the member table. Each value is the interval at which that member
+    /// is probed while it is idle; `None` means no regular probes.
     pub fn watch(&self, members: HashMap<NodeId, Option<Duration>>) {
         self.shared.usage.lock().watched = members;
     }
@@ -267,7 +274,8 @@ impl Discovery {
         self.shared.members().get(node).cloned()
     }
 
-    /// Remembers how to connect to a member that another member has named. It enters the table only when it connects.
+    /// Remembers how to connect to a member that another member has mentioned. The member enters the member table only
+    /// when it connects.
     pub fn introduce(&self, contact: &Contact) {
         if !contact.addresses.is_empty() {
             self.introduced.insert(contact.node, Member::introduced(contact));
@@ -286,7 +294,7 @@ impl Discovery {
         self.shared.changed.subscribe()
     }
 
-    /// Ends a connection that carries nothing any more, so that a new one is made.
+    /// Ends a connection that has stopped working, so that a new one is made.
     pub async fn disconnect(&self, node: NodeId) {
         self.links.command(Command::Disconnect(node)).await;
     }
@@ -296,7 +304,7 @@ impl Discovery {
         self.links.command(Command::Bootstrap(names)).await;
     }
 
-    /// Announces that this node has a key. This is valid for 24 hours.
+    /// Announces that this node provides the content with a Kademlia key. The announcement is valid for 24 hours.
     pub async fn provide(&self, key: &[u8]) {
         self.links.command(Command::Provide(key.to_vec())).await;
     }
@@ -306,8 +314,8 @@ impl Discovery {
         self.links.command(Command::Withdraw(key.to_vec())).await;
     }
 
-    /// The members that have a key, as they are found. The caller can stop early: each member that does not answer can
-    /// delay the end by several seconds.
+    /// The members that provide a Kademlia key, as they are found. The caller can stop early: each member that does not
+    /// answer can delay the end by several seconds.
     pub async fn find(&self, key: &[u8]) -> mpsc::Receiver<NodeId> {
         let (sender, receiver) = mpsc::channel(actor::FOUND_MAX);
         self.links.command(Command::Find(key.to_vec(), sender)).await;
@@ -333,10 +341,11 @@ impl Discovery {
         nodes
     }
 
-    /// Asks a member about the newest secret of this node that the member has or had.
+    /// Asks a member whether the swarm's secret was replaced. The question is about the newest secret that both nodes
+    /// know.
     ///
-    /// After concurrent rotations, that is a former secret. Only nodes that were members at that time are trusted to
-    /// answer about it.
+    /// If both nodes have replaced the secret concurrently, they share only a former secret. An answer about a former
+    /// secret is trusted only from a node that was a member when that secret was in use.
     pub async fn ask_about_secret(&self, member: &Member) -> Option<SecretReport> {
         let ask_at = |address: &SocketAddr| Box::pin(self.ask_about_secret_at(*address, member.node));
         let mut asking: futures_util::stream::FuturesUnordered<_> =
@@ -359,6 +368,8 @@ impl Discovery {
                 Ok((node, text))
                     if !text.is_empty() && former.is_none_or(|former| former.members.contains(&node)) =>
                 {
+                    // The first line is the member's note, and the second is its new token. Earlier releases send only
+                    // the token.
                     let (note, successor) = text.split_once('\n').unwrap_or(("", &text));
                     let note = note.to_owned();
                     let successor = successor.to_owned();
@@ -468,8 +479,8 @@ impl Discovery {
     }
 }
 
-/// Leaves out the wildcard address of an IP version of which this machine has no address. Its listener would never
-/// become ready.
+/// Leaves out the wildcard address of IPv4 or IPv6 if this machine has no address of that IP version. A listener on
+/// that wildcard address would never become ready.
 fn usable(listen: &[SocketAddr], own_ips: &[IpAddr]) -> Result<Vec<SocketAddr>, StartError> {
     let is_usable = |address: &SocketAddr| {
         !address.ip().is_unspecified() || own_ips.iter().any(|ip| ip.is_ipv6() == address.is_ipv6())

@@ -1,4 +1,4 @@
-//! The error of starting the transport.
+//! The error that is returned when the transport cannot start.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ pub enum StartError {
     #[error("cannot listen for other nodes on {address}: {error}")]
     Listen {
         address: SocketAddr,
-        /// The error of the system.
+        /// The error from the operating system.
         #[source]
         error: io::Error,
     },

@@ -1,8 +1,9 @@
 //! Guests: nodes that use a swarm or cluster without being members.
 //!
 //! Members derive two things from their secret. One is the secret of the guests, with which guests connect to members
-//! and to each other. The other is the key of the [`Issuer`], of which a [`GuestToken`] has only the public half. So a
-//! guest can recognise members and their [`Permit`]s, but cannot pose as one.
+//! and to each other. The other is the key pair of the [`Issuer`]. A [`GuestToken`] contains only the issuer's public
+//! key. So a guest can recognise members, but cannot pose as a member. It can also verify a [`Permit`], with which a
+//! member allows a guest to receive a blob from other guests.
 
 mod handshake;
 mod permit;
@@ -20,7 +21,7 @@ use crate::identity::NodeKey;
 use crate::secret::{SECRET_BYTES, Secret};
 use crate::token::{GUEST_PREFIX, TokenError, TokenKind, checksum, last_word, with_port};
 
-/// The identity that all members of a swarm or cluster share towards guests. It issues their tokens and permits.
+/// The identity that all members of a swarm or cluster present to guests. It issues the guests' tokens and permits.
 #[derive(Clone, Debug)]
 pub struct Issuer {
     guests: Secret,
@@ -37,7 +38,7 @@ impl Issuer {
         }
     }
 
-    /// Its public key.
+    /// The issuer's public key.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.key.id()
@@ -50,7 +51,8 @@ impl Issuer {
     }
 }
 
-/// An invitation for guests: the prefix, then secret, issuer and a checksum in hexadecimal, `@`, and addresses.
+/// An invitation for guests. Its text is `dlg1-HEX@ADDRESSES`, where `HEX` encodes the secret, the issuer and a
+/// checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuestToken {
     /// The secret that all guests share.

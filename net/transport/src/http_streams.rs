@@ -1,6 +1,7 @@
 //! Accepts HTTP connections that members open over their libp2p connections, for example through a relay.
 //!
-//! `libp2p_stream` drops a stream if another one arrived just before, so it is only used to open them.
+//! The `libp2p_stream` crate drops an incoming stream if another one arrived just before. So that crate only opens the
+//! streams, and this module accepts them.
 
 use std::convert::Infallible;
 use std::sync::Arc;

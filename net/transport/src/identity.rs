@@ -1,4 +1,4 @@
-//! The key of a node: its id, its certificate and its signatures come from it.
+//! The key of a node, from which the node's id, certificate and signatures are derived.
 
 use std::fmt;
 
@@ -9,8 +9,8 @@ use libp2p::PeerId;
 use libp2p::identity::Keypair;
 use libp2p::kad::KBucketKey;
 
-/// The bytes before the 32 bytes of an Ed25519 key in a libp2p id: an identity hash of 36 bytes, followed by the type
-/// and length of the key.
+/// The bytes before the 32 bytes of an Ed25519 key in a libp2p id: the header of an identity multihash of 36 bytes,
+/// followed by the type and length of the key.
 const PEER_ID_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
 /// The private key of a node, which consists of 32 arbitrary bytes.

@@ -1,10 +1,10 @@
-//! Finds the nodes of a swarm, their addresses, and which of them have some content.
+//! Finds the nodes of a swarm, their addresses, and the nodes that have a given piece of content.
 //!
 //! A [`Discovery`] keeps connections to a bounded number of members, and finds more members through these connections,
-//! mDNS and host names. The swarm's Kademlia table stores which members have a key. All connections use mutual TLS with
-//! certificates of the swarm's own authority ([`Secret`]), so that only members can connect. HTTP between nodes uses
-//! the same port and certificates: [`Discovery::connect`] and [`Incoming`]. Answers of other nodes are only hints,
-//! which the caller must verify.
+//! mDNS and host names. The swarm's Kademlia table stores which members provide the content for each key. All
+//! connections use mutual TLS with certificates that are derived from the swarm's [`Secret`], so that only members can
+//! connect. HTTP between nodes uses the same port and certificates: [`Discovery::connect`] and [`Incoming`]. Answers of
+//! other nodes are only hints, which the caller must verify.
 
 mod actor;
 mod addresses;

@@ -1,4 +1,5 @@
-//! The [`Links`] of the product: libp2p, and mutual TLS on the same port.
+//! The production implementation of [`Links`], a node's connections to its swarm. It runs libp2p and HTTP over mutual
+//! TLS on one port.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,12 +30,13 @@ use crate::shared::Shared;
 use crate::stream::PeerStream;
 use crate::transport::Secure;
 
-/// Commands that may wait for the task.
+/// The capacity of the command queue of the actor, the task that runs libp2p.
 const COMMANDS_MAX: usize = 1_024;
 
 pub(crate) struct Libp2pLinks {
     clock: Arc<dyn Clock>,
     certificates: Certificates,
+    /// The swarm's replaced secrets, with their certificates.
     former: Arc<Vec<(Certificates, Former)>>,
     commands: mpsc::Sender<Command>,
     streams: libp2p_stream::Control,

@@ -1,5 +1,5 @@
-//! What a [`Discovery`](crate::Discovery) needs from the network. The product uses libp2p, which reads its own clock, so
-//! a simulation has another implementation.
+//! What a [`Discovery`](crate::Discovery) needs from the network. Production code uses libp2p. Simulations need another
+//! implementation, because libp2p reads the real clock.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -31,7 +31,8 @@ pub trait Links: Send + Sync {
     /// A stream for HTTP within the present connection to a member.
     fn open_stream(&self, node: NodeId) -> BoxFuture<'_, io::Result<PeerStream>>;
 
-    /// The node at `address`, and its response to a question about the current or a former secret of this node.
+    /// Asks the node at `address` whether `secret` was replaced, and returns that node's id and response. `secret` is
+    /// the current or a former secret of this node.
     fn successor<'a>(
         &'a self,
         address: SocketAddr,
@@ -48,19 +49,19 @@ pub trait Links: Send + Sync {
 /// Work for [`Links`].
 #[derive(Debug)]
 pub enum Command {
-    /// Announce a key.
+    /// Announce that this node provides the content with this Kademlia key.
     Provide(Vec<u8>),
     /// Stop announcing a key.
     Withdraw(Vec<u8>),
-    /// Send the members that announce a key.
+    /// Look up the members that announce a key, and send them to the channel.
     Find(Vec<u8>, mpsc::Sender<NodeId>),
-    /// Send members that are close to a key.
+    /// Look up the members that are closest to a key, and send them to the channel.
     Closest(Vec<u8>, oneshot::Sender<Vec<NodeId>>),
-    /// End the connection to a member, which no longer carries anything.
+    /// End the connection to a member, because the connection has stopped working.
     Disconnect(NodeId),
     /// Look for members at these names or addresses too.
     Bootstrap(Vec<String>),
-    /// Connect to a member, and drop the sender when it has described itself or cannot be reached.
+    /// Connect to a member, and drop the sender when the member has sent its description or cannot be reached.
     Reach(Contact, oneshot::Sender<()>),
 }
 
@@ -87,7 +88,8 @@ impl MemberTable {
         self.shared.members().values().cloned().collect()
     }
 
-    /// Sets the addresses of this node, and whether its bootstrap names may lead to other nodes.
+    /// Sets the addresses of this node, and whether its bootstrap names (the configured host names of members) may lead
+    /// to other nodes.
     pub fn on_listening(&self, addresses: &[SocketAddr], names_others: bool) {
         *self.shared.announced.lock() = addresses.to_vec();
         self.shared.names_others.store(names_others, Ordering::Relaxed);
@@ -105,15 +107,15 @@ impl MemberTable {
         }
     }
 
-    /// Runs the TLS handshake with a guest of the member with these `settings`, and passes its connection to the HTTP
-    /// server.
+    /// Runs the TLS handshake with a guest (a node that uses the swarm without being a member), and passes the
+    /// connection to the HTTP server. `settings` are those of this node.
     ///
     /// # Errors
     /// If the other end has no current guest token.
     pub async fn on_guest(&self, settings: &Settings, stream: PeerStream, address: IpAddr) -> io::Result<()> {
         let acceptor = GuestAcceptor::of_member(settings).map_err(io::Error::other)?;
         let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-        // With a full queue, the guest tries another member.
+        // If the queue is full, the connection is dropped and the guest tries another member.
         let _ = self.guests.try_send(acceptor.accept(hello, Some(address)).await?);
         Ok(())
     }

@@ -1,4 +1,7 @@
 //! Known members of the swarm.
+//!
+//! After connecting, a member *describes* itself with a line of `key=value` words. The code calls this description
+//! `agent`, because libp2p's Identify protocol sends it as the agent version.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,7 +20,8 @@ const NAME_CHARS_MAX: usize = 64;
 /// The maximum length of a description. libp2p drops Identify messages above 4 KiB, addresses and key included.
 const AGENT_BYTES_MAX: usize = 2 << 10;
 
-/// The version of the requests between members that this node understands. Version 2 adds replica offers and heartbeats.
+/// The newest version of the protocol between members that this node speaks. Replica offers and heartbeats need version
+/// 2; the constants below name the later versions.
 pub const PROTOCOL: u32 = LITERAL_NAMES;
 
 /// The protocol version from which members keep directories (lists of the nodes that have a repository), and close
@@ -50,7 +54,7 @@ pub struct Member {
     pub position: Position,
     /// The host name that it reports.
     pub name: String,
-    /// Whether it reports that users log in to it.
+    /// Whether it reports that it has user accounts.
     pub accounts: bool,
     /// Whether it reports that it has the accounts and settings of the swarm.
     pub shares_accounts: bool,
@@ -115,7 +119,7 @@ impl Member {
         }
     }
 
-    /// A member that another member has named.
+    /// A member that this node knows only from another member's answer.
     pub(crate) fn introduced(contact: &Contact) -> Self {
         let addresses = contact.addresses.iter().copied().take(ADDRESSES_MAX).collect();
         Self {
@@ -172,6 +176,7 @@ impl Member {
         now_ms: u64,
     ) -> bool {
         let was_lost = !self.is_reachable();
+        // The description stays valid only if another connection to the member was still open.
         self.is_described &= self.connected;
         if was_lost {
             self.begin_session(now_ms);
@@ -202,6 +207,7 @@ impl Member {
         was_unknown || instance_before != self.instance || addresses_before != self.addresses
     }
 
+    /// Starts a new session. Its time is always later than that of the previous one, because it identifies the session.
     fn begin_session(&mut self, now_ms: u64) {
         self.session_ms = now_ms.max(self.session_ms + 1);
     }
@@ -211,6 +217,7 @@ impl Member {
         self.upstreams.clear();
         self.zone.clear();
         self.shares_accounts = false;
+        // A description without a `protocol` word means version 1.
         self.protocol = 1;
         self.instance = 0;
         self.is_cache = false;

@@ -1,5 +1,6 @@
-//! Closes an unused connection by agreement, so that neither end takes the other for lost. A node opens a stream, and
-//! the member answers with one byte: 1 if it does not need the connection either, else 0.
+//! Closes an unused connection by agreement, so that neither end concludes that the other has failed. A node opens a
+//! stream to another member of its swarm, and that member answers with one byte: 1 if it does not need the connection
+//! either, else 0.
 
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ pub(crate) async fn answer(
             node_of(&peer).is_some_and(|node| shared.usage.lock().agree_to_part(node, clock.monotonic()));
         async move {
             let mut stream = stream.compat();
-            // The member may no longer wait for the answer.
+            // Ignore errors, because the member may have stopped waiting for the answer.
             let _ = stream.write_u8(u8::from(agrees)).await;
             let _ = stream.shutdown().await;
         }

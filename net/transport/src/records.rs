@@ -1,5 +1,7 @@
-//! Provider records: which members announced that they have a key. If the store is full, a record of the member with
-//! the most records is dropped, so that a flood of records by one member does not displace those of others.
+//! Stores Kademlia provider records, each of which says that a member has the content for a key.
+//!
+//! If the store is full, the member with the most records loses one. So a member that floods the store cannot displace
+//! the records of others.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -14,7 +16,8 @@ use libp2p::kad::{ProviderRecord, Record, RecordKey};
 const OWN_MAX: usize = 1_000_000;
 /// The maximum number of records of other members; 200 bytes each.
 const FOREIGN_MAX: usize = 200_000;
-/// The maximum number of members for one key: all members of a large swarm, so that false records displace no others.
+/// The maximum number of members for one key. It is enough for all members of a large swarm, so that false records
+/// cannot crowd out true ones.
 const OF_KEY_MAX: usize = 1_000;
 /// The maximum number of members in one answer. Each answer has a different selection.
 pub(crate) const NAMED_MAX: usize = 64;
@@ -23,9 +26,11 @@ pub(crate) const NAMED_MAX: usize = 64;
 pub(crate) struct Records {
     own_id: PeerId,
     own: HashMap<RecordKey, ProviderRecord>,
+    /// The records of other members.
     foreign: HashMap<RecordKey, Vec<ProviderRecord>>,
     /// The keys of each member in `foreign`.
     keys_of: HashMap<PeerId, BTreeSet<Vec<u8>>>,
+    /// The number of records in `foreign`.
     count: usize,
     foreign_max: usize,
     /// The number of answers so far, which determines where the next selection begins.
@@ -45,8 +50,8 @@ impl Records {
         }
     }
 
-    /// Makes space for a record of `provider`: drops a record of the member with the most, if that member has more than
-    /// `provider`. Returns whether it has dropped one.
+    /// Makes space for a record of `provider`: drops a record of the member with the most records, if that member has
+    /// at least two more than `provider`. Returns whether a record was dropped.
     fn make_room(&mut self, provider: &PeerId) -> bool {
         let own_share = self.keys_of.get(provider).map_or(0, BTreeSet::len);
         let Some((greediest, keys)) = self.keys_of.iter().max_by_key(|(_, keys)| keys.len()) else {
@@ -61,7 +66,7 @@ impl Records {
         true
     }
 
-    /// Deletes expired records. The library only does so for keys that are requested.
+    /// Deletes expired records. libp2p itself does so only for keys that are requested.
     pub(crate) fn sweep(&mut self, now: Instant) {
         let keys_of = &mut self.keys_of;
         let count = &mut self.count;

@@ -1,4 +1,7 @@
-//! The secret of a swarm.
+//! The secret of a swarm, and the messages with which members tell each other that it was replaced.
+//!
+//! A machine is *excluded* by replacing the secret without telling that machine. The other members get the new secret
+//! in a join token.
 
 use std::fmt;
 
@@ -8,7 +11,7 @@ use dockless_meta::NodeId;
 /// The length of a secret in bytes.
 pub const SECRET_BYTES: usize = 32;
 
-/// Separates these keys from any others that the same secret might be used for.
+/// The HKDF salt. It separates the keys derived here from keys that other uses of the same secret might derive.
 const SALT: &[u8] = b"dockless swarm v1";
 
 /// What an excluded machine gets in place of the new token. Earlier releases ignore it.
@@ -33,7 +36,7 @@ impl KeyType for Length {
 }
 
 impl Secret {
-    /// A key for one purpose (RFC 5869).
+    /// Derives a key for one purpose with HKDF (RFC 5869).
     #[must_use]
     pub fn derive(&self, purpose: &str) -> [u8; SECRET_BYTES] {
         let mut key = [0; SECRET_BYTES];
@@ -50,11 +53,11 @@ impl Secret {
 pub struct Former {
     /// The old secret.
     pub secret: Secret,
-    /// The members at that time, except those that were excluded.
+    /// The members at the time of the replacement, except those that were excluded.
     pub members: Vec<NodeId>,
     /// The machines that are told that they are excluded.
     pub excluded: Vec<NodeId>,
-    /// The current token, which these members get.
+    /// The current token, which the nodes in `members` may get.
     pub successor: String,
 }
 

@@ -15,7 +15,7 @@ pub struct Settings {
     pub secret: Secret,
     /// Earlier secrets of the swarm, which `secret` has replaced.
     pub former: Vec<Former>,
-    /// The note that is sent to members that ask about the current or a former secret.
+    /// Produces the text that this node includes when a member asks whether a secret was replaced.
     pub note: SecretNote,
     /// The key of this node.
     pub key: NodeKey,
@@ -24,7 +24,7 @@ pub struct Settings {
     /// Additional addresses by which others can reach this node.
     pub advertise: Vec<SocketAddr>,
     /// Host names or addresses with ports, of which at least one should lead to a member. They are looked up again
-    /// while no member is connected, so that a name may get other addresses.
+    /// while no member is connected, because a name may resolve to new addresses.
     pub bootstrap: Vec<String>,
     /// Known members from the previous run.
     pub remembered: Vec<Member>,
@@ -38,7 +38,8 @@ pub struct Settings {
     pub shares_accounts: bool,
     /// Whether this node keeps no replicas. Other members then leave it out of their Kademlia tables.
     pub is_cache: bool,
-    /// Whether this node is an agent or a guest, which downloads from its registry while it sends to others.
+    /// Whether this node is an agent or a guest. Both kinds of node cache another registry, and download from it while
+    /// they send to other nodes.
     pub is_agent: bool,
     /// The zone of this node; empty without one.
     pub zone: String,
@@ -48,7 +49,7 @@ pub struct Settings {
     pub lookups: LookupCounters,
 }
 
-/// Metrics of lookups for providers.
+/// Metrics of Kademlia lookups for providers: the members that have some content.
 #[derive(Debug, Clone, Default)]
 pub struct LookupCounters {
     /// Lookups that ended.

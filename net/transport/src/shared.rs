@@ -1,4 +1,6 @@
-//! The members, addresses and routes that the task of a node shares with its handles.
+//! The state that a node's libp2p task shares with the `Discovery` handles: members, addresses and routes.
+//!
+//! A *route* is the HTTP traffic with one member that runs inside libp2p connections, for example through a relay.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -18,14 +20,15 @@ use crate::congestion::CongestionControl;
 use crate::member::Member;
 use crate::stream::PeerStream;
 
-/// The time limit for the answer of a member that is asked to close a connection, and then for closing it.
+/// The time limit for each step of closing an unused connection by agreement (parting): first for the member's answer,
+/// and then for the close itself.
 pub(crate) const PARTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Smaller reads and writes do not count as use of a route. Otherwise heartbeats would keep a needless relay for ever.
 const TRANSFER_BYTES_MIN: usize = 512;
 
-/// The maximum number of remembered addresses with the key of this node. One of them is enough to detect a cloned
-/// machine.
+/// The maximum number of remembered addresses at which a node with this node's own key answered. One such address is
+/// enough to detect a cloned machine.
 const OWN_KEY_ADDRESSES_MAX: usize = 16;
 
 /// The state that the task shares with its handles.
@@ -35,11 +38,13 @@ pub(crate) struct Shared {
     pub(crate) addresses: Mutex<Vec<SocketAddr>>,
     /// The addresses that this node announces to other members.
     pub(crate) announced: Mutex<Vec<SocketAddr>>,
-    /// Other addresses at which the key of this node answered, and whether each is still to be checked for a clone.
+    /// Other addresses at which a node with this node's own key answered. The value is true until the address has been
+    /// checked for a cloned machine.
     pub(crate) own_key_at: Mutex<BTreeMap<SocketAddr, bool>>,
-    /// Whether the bootstrap names may lead to another node than this one.
+    /// Whether the bootstrap names (the configured host names of members) may lead to any node other than this one.
     pub(crate) names_others: AtomicBool,
     pub(crate) bootstrap: Arc<BootstrapAddresses>,
+    /// A counter that grows when a member arrives, restarts or is lost.
     pub(crate) changed: watch::Sender<u64>,
     /// Members that exchange HTTP with this node over libp2p connections.
     pub(crate) routes: Mutex<HashMap<NodeId, Arc<Route>>>,
@@ -57,12 +62,13 @@ pub(crate) struct Usage {
     pub(crate) needed: HashSet<NodeId>,
     /// For each member that agreed to close its connection, the time until which a disconnect counts as agreed.
     pub(crate) parting: HashMap<NodeId, Duration>,
-    /// See [`Discovery::watch`](crate::Discovery::watch).
+    /// The members that are never evicted from `members`, each with an optional interval for probing it. See
+    /// [`Discovery::watch`](crate::Discovery::watch).
     pub(crate) watched: HashMap<NodeId, Option<Duration>>,
 }
 
 impl Usage {
-    /// Whether the connection to a member may be closed. If so, its end is expected.
+    /// Whether the connection to a member may be closed. If so, records that the disconnect is expected.
     pub(crate) fn agree_to_part(&mut self, node: NodeId, now: Duration) -> bool {
         let agrees = !self.needed.contains(&node);
         if agrees {
@@ -75,7 +81,7 @@ impl Usage {
 /// HTTP over the libp2p connections to one member. Times are those of the monotonic clock, in milliseconds.
 #[derive(Default)]
 pub(crate) struct Route {
-    /// When data was last sent or received.
+    /// When data was last sent or received; 0 for never.
     used_ms: AtomicU64,
     /// Until when no direct connection is tried, because the last attempt failed.
     pub(crate) skip_direct_until_ms: AtomicU64,

@@ -1,5 +1,7 @@
-//! The tokens with which a node joins a swarm or a cluster: a prefix, the secret and a checksum in hexadecimal, `@`, and
-//! addresses of members. Only a swarm token may omit the addresses and the default port.
+//! The tokens with which a node joins a swarm or a cluster.
+//!
+//! A token has the form `PREFIX-HEX@ADDRESSES`. `HEX` encodes the secret and a checksum, and `ADDRESSES` lists members,
+//! separated by commas. Only a swarm token may omit the addresses or the default port.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +10,7 @@ use dockless_oci::{Digest, hex};
 
 use crate::secret::{SECRET_BYTES, Secret};
 
-/// The prefix of a guest token.
+/// The prefix of a token for guests, which use a swarm or cluster without being members.
 pub(crate) const GUEST_PREFIX: &str = "dlg1-";
 
 /// The length of the checksum, which detects mistyped tokens.
@@ -94,7 +96,8 @@ fn has_port(address: &str) -> bool {
     address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
-/// The address of a member, with a port; `None` if it is invalid. IPv6 addresses with a port need brackets.
+/// Adds the default port to an address that has none. Returns `None` if the address is invalid. IPv6 addresses with a
+/// port need brackets.
 #[must_use]
 pub fn with_port(address: &str) -> Option<String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte);

@@ -1,4 +1,7 @@
 //! One port for all connections between nodes: mutual TLS, and inside it libp2p or HTTP, as the client requests (ALPN).
+//!
+//! Besides members, the port serves guests (nodes that use the swarm without being members), and nodes that ask whether
+//! the swarm's secret was replaced.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -28,10 +31,10 @@ use crate::identity::peer_of;
 use crate::secret::{Former, SecretNote};
 use crate::stream::IncomingStream;
 
-/// The time limit from the first packet to an established connection. Half of it is enough across the world.
+/// The time limit from the first packet to an established connection. Half of it is enough between continents.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// HTTP connections of other nodes that may wait for the server.
+/// The maximum number of incoming HTTP connections that are queued for the server.
 const WAITING_MAX: usize = 64;
 
 /// The HTTP connections that other members open. Ends when the node leaves the swarm.
@@ -72,7 +75,8 @@ pub(crate) struct Secure {
     pub(crate) congestion: Arc<CongestionControl>,
 }
 
-/// Bytes that may wait in the kernel until the network takes them. With fewer, a fast link would idle at times.
+/// The maximum number of unsent bytes that a socket queues in the kernel. With a lower limit, a fast link would
+/// sometimes be idle.
 #[cfg(target_os = "linux")]
 const WAITING_BYTES_MAX: u32 = 64 << 10;
 
@@ -111,7 +115,8 @@ impl Secure {
     {
         let missing_node_id =
             || io::Error::new(io::ErrorKind::PermissionDenied, "the certificate does not contain a node id");
-        // For hole punching both nodes dial, and one of them takes the role of the server.
+        // This node is the TLS client if it dialled and kept that role. In hole punching both nodes dial, and one of
+        // them takes the role of the server.
         if matches!(point, ConnectedPoint::Dialer { role_override: Endpoint::Dialer, .. }) {
             let connector = TlsConnector::from(self.certificates.discovery);
             let connected = connector.connect(self.certificates.name, socket).await;
@@ -132,7 +137,7 @@ impl Secure {
         if GuestAcceptor::is_meant(&hello.client_hello()) {
             let address = socket_address(point.get_remote_address()).map(|address| address.ip());
             let guest = self.guest_acceptor.accept(hello, address).await?;
-            // With a full queue, the guest tries another member.
+            // If the queue is full, the connection is dropped and the guest tries another member.
             let _ = self.guests.try_send(guest);
             return Err(io::Error::other("taken over by the HTTP server"));
         }
@@ -164,8 +169,10 @@ impl Secure {
     }
 }
 
-/// Answers a question about the current secret or a `former` one. The connection cannot
-/// be used for anything else, so this returns the error that ends it.
+/// Tells a node whether its secret was replaced.
+///
+/// `former` is that secret, or `None` if the node uses the current one. The connection cannot be used for anything
+/// else, so this returns the error that ends it.
 async fn answer_about_secret<S>(
     mut stream: TlsStream<S>,
     former: Option<&Former>,

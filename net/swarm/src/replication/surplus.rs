@@ -1,4 +1,7 @@
-//! Tells the registry which of its content is a cache of the swarm, and gets the confirmations for evicting it.
+//! Tells the registry which repositories are surplus, so that it may evict their images.
+//!
+//! A repository is surplus on a node that only caches it. Before the node evicts an image, the replica holders (the
+//! members that must store the repository) have to confirm that they have the image.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,18 +18,21 @@ use super::Replication;
 use super::release::Guarantors;
 use crate::error::ReplicationError;
 
-/// How long a writer waits for the replica holders.
+/// How long an eviction waits for the confirmations of the replica holders.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
 
-/// After they have not answered in time, nothing is evicted for this long, or each pull would wait again.
+/// If the replica holders do not answer in time, nothing is evicted for this long. Otherwise each pull would wait for
+/// them again.
 const RETRY_AFTER: Duration = Duration::from_secs(20);
 
 impl Replication {
-    /// The members that must confirm a repository before this node gives it up; `None` if it is a replica holder.
+    /// The members that must confirm a repository before this node gives it up. Returns `None` if this node must keep
+    /// any of it, for example as a replica holder.
     fn guarantors_of_all(&self, repository: &RepositoryName) -> Option<Guarantors> {
         if self.state.is_leaving() || !self.peers.sharing.is_shared(repository) {
             return None;
         }
+        // `of_names` is set only if this node has to keep no part of the repository.
         self.guarantors(repository).ok().filter(|guarantors| guarantors.of_names.is_some())
     }
 
@@ -37,16 +43,18 @@ impl Replication {
         manifests: &BTreeSet<Digest>,
     ) -> Result<bool, ReplicationError> {
         if !self.is_placed(repository) {
-            // The members that this node knows may be far from the replica holders.
+            // Look up the members that are closest to the repository, because this node may not know its replica
+            // holders yet.
             self.locator.look_up(LookupRequest::new(repository, Some(&[]), Purpose::Register)).await;
         }
         let Some(guarantors) = self.guarantors_of_all(repository) else { return Ok(false) };
         let view = self.peers.registry.stored().view()?;
-        // Nobody confirms expired manifests.
+        // Give up if a manifest has expired or is missing here, because no member would confirm it.
         if !manifests.iter().all(|digest| matches!(self.offer_of(&view, repository, digest), Ok(Some(_)))) {
             return Ok(false);
         }
         drop(view);
+        // The blobs of a spread repository are divided among several members. Each member confirms only its share.
         let is_spread = guarantors.is_spread;
         let mut confirming = Vec::new();
         for (holder, share) in guarantors.shares_by_member(Parts::ALL) {

@@ -1,13 +1,17 @@
-//! Tracks the replicas of each repository, and chooses the members that get offers. No I/O.
+//! Tracks the replicas of each repository, and chooses the members to which this node offers it for copying. No I/O.
 //!
-//! A [`Confirmation`] names a session of a member and an index of this node's ledger. It counts only while that session
-//! lasts, and only for changes up to that index. So a confirmation never has to be withdrawn: a restart of the member,
-//! which may have lost its disk, and a new push each make it outdated.
+//! The ledger is this node's metadata store, and its index grows with each change. A member's session lasts until the
+//! member restarts or is lost. A [`Confirmation`] names a session and a ledger index. It counts only while that session
+//! lasts, and only for changes up to that index. So a confirmation never has to be withdrawn: a new push makes it
+//! outdated, and so does a restart of the member, which may have lost its disk.
 //!
-//! Example: B confirms index 40. A push changes the repository at index 45, and B counts for none of the new content
-//! until it confirms 45. If B restarts, it counts for nothing until it has confirmed everything again.
+//! Example: B confirms index 40. A push changes the repository at index 45, so B does not count as a replica of the new
+//! content until it confirms 45. If B restarts, it does not count as a replica at all until it has confirmed everything
+//! again.
 //!
-//! The queue has each repository at most once, at the earliest time that was asked for since its last check.
+//! The replica holders of a repository are the members that must store it. They are chosen from a ranking of the
+//! members by their distance from the repository in the key space. The blobs of a large repository are *spread*: they
+//! are divided into parts, and each part has its own replica holders. A *share* is a set of parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,9 +38,10 @@ const AT_ONCE: usize = 12;
 #[derive(Default)]
 pub(super) struct Tracker {
     pub(super) repositories: BTreeMap<RepositoryName, Tracked>,
-    /// Repositories by the time of their next check.
+    /// Repositories by the time of their next check. Each appears at most once, at the earliest time that was requested
+    /// since its last check.
     pub(super) queue: BTreeSet<(Duration, RepositoryName)>,
-    /// `None` until all repositories were listed.
+    /// Follows the events of the ledger; `None` until all repositories were listed.
     pub(super) events: Option<EventFollower>,
     /// The number of running offers.
     pub(super) active: usize,
@@ -48,15 +53,18 @@ pub(super) struct Tracker {
 pub(super) struct Tracked {
     /// The ledger index of its last change.
     pub(super) changed: u64,
-    /// The ledger index of the last change without an event, which only a full comparison finds.
+    /// The ledger index at which timestamps in the repository were last replaced. The ledger has no event for such a
+    /// change, so only a full comparison of the replicas finds it.
     pub(super) restamped: u64,
     /// The ledger index of the last push that gave up waiting for a second copy.
     pub(super) overdue: Option<u64>,
     pub(super) refill: Option<Refill>,
+    /// The time of its entry in the queue.
     pub(super) due: Option<Duration>,
     pub(super) replicas: BTreeMap<NodeId, Replica>,
+    /// Whether this node is a replica holder.
     pub(super) is_holder: bool,
-    /// Of a spread repository, the blobs that this node keeps.
+    /// The parts that this node keeps; `None` unless the repository is spread.
     pub(super) own_parts: Option<Parts>,
     /// Whether each replica holder has confirmed its replica or has failed repeatedly.
     pub(super) is_settled: bool,
@@ -64,11 +72,14 @@ pub(super) struct Tracked {
     pub(super) is_handed_over: bool,
     /// Whether this node is a cache and has only pulled the repository.
     pub(super) is_exempt: bool,
-    /// The position of the repository and the horizon of its ranking.
+    /// The position of the repository in the key space, and the distance within which a member that comes or goes may
+    /// change the replica holders. `None` means that any member may change them.
     pub(super) reach: Option<(Position, u64)>,
+    /// The member that has changed the repository, which affects the ranking.
     pub(super) writer: Option<NodeId>,
-    /// Whether a lookup for the closest members is running, and when the last lookup ended.
+    /// Whether a lookup for the closest members is running.
     pub(super) is_locating: bool,
+    /// When the last such lookup ended.
     pub(super) located_at: Option<Duration>,
     /// When a member last reported that it is still copying.
     pub(super) copying_at: Option<Duration>,
@@ -85,28 +96,31 @@ pub(super) struct Refill {
 #[derive(Default)]
 pub(super) struct Replica {
     pub(super) confirmation: Option<Confirmation>,
+    /// Whether an offer to the member is running.
     pub(super) is_active: bool,
     pub(super) failures: u32,
+    /// Whether the member refused the last offer.
     pub(super) is_refused: bool,
     pub(super) retry_at: Duration,
     pub(super) problem: Option<String>,
 }
 
-/// A member has confirmed that it durably holds the names, manifests and blobs that this node had of a repository.
+/// A member has confirmed that it durably holds this node's tags, manifests and blobs of a repository.
 #[derive(Clone)]
 pub(super) struct Confirmation {
     /// The session of the member.
     pub(super) session_ms: u64,
     /// The ledger index of this node.
     pub(super) index: u64,
-    /// When the member last confirmed everything, and when it last confirmed changes.
+    /// When the member last confirmed everything.
     pub(super) full_at: Duration,
+    /// When the member last confirmed changes.
     pub(super) renewed_at: Duration,
     /// For a spread repository, the only blobs that the member has confirmed.
     pub(super) parts: Option<Parts>,
     /// Manifests with blobs that neither node has.
     pub(super) incomplete: BTreeSet<Digest>,
-    /// Some of the blobs that the member has, and this node lacked then.
+    /// Some of the blobs that the member had and this node lacked at the time of the confirmation.
     pub(super) lacking_here: BTreeSet<Digest>,
 }
 
@@ -152,6 +166,7 @@ impl Tracker {
         tracked.is_exempt = false;
     }
 
+    /// Records that timestamps in a repository were replaced, and schedules a check at once.
     pub(super) fn note_restamp(&mut self, repository: &RepositoryName, index: u64) {
         self.note_change(repository, index, Duration::ZERO);
         let tracked = self.schedule(repository, Duration::ZERO);
@@ -223,7 +238,7 @@ impl Tracked {
         if self.own_parts.is_some() { Parts::each().collect() } else { vec![Parts::ALL] }
     }
 
-    /// The members that are confirmed to have names, manifests and a share of the blobs up to a ledger index.
+    /// The members that are confirmed to have the tags, the manifests and a share of the blobs up to a ledger index.
     pub(super) fn confirmed<'a>(
         &'a self,
         members: &'a Members,
@@ -239,7 +254,8 @@ impl Tracked {
         })
     }
 
-    /// The confirmed replicas on other members for which `counts` is true, of the share that has the fewest.
+    /// Counts the confirmed replicas of each share, and returns the lowest count. Only other members for which `counts`
+    /// is true are included.
     pub(super) fn fewest_replicas(
         &self,
         members: &Members,
@@ -255,7 +271,8 @@ impl Tracked {
         self.replicas.values().find_map(|replica| replica.problem.clone())
     }
 
-    /// Sets the role of this node. Returns the members that get offers, each with its blobs.
+    /// Chooses the replica holders, and records whether this node is one. Returns the members that get offers, each
+    /// with the parts that it should hold.
     pub(super) fn choose_holders(
         &mut self,
         key: Position,
@@ -264,7 +281,8 @@ impl Tracked {
         copies: usize,
     ) -> BTreeMap<NodeId, Parts> {
         let is_spread = !placement.parts.is_empty();
-        // Each share has a ranking. The first is the whole repository, or only its names and manifests if it is spread.
+        // Each share has a ranking. The first share is the whole repository, or only its tags and manifests if the
+        // repository is spread.
         let main_share = if is_spread { Parts::NONE } else { Parts::ALL };
         let shares = std::iter::once((main_share, &placement.ranking.nodes))
             .chain(placement.parts.iter().map(|(part, nodes)| (*part, nodes)));
@@ -278,6 +296,7 @@ impl Tracked {
         for (share, ranking) in shares {
             let mut awaits_newcomer = false;
             let plan = placement::plan(ranking, copies, |node| {
+                // `members` lists only the other members, so a node without an entry is this node.
                 let Some(member) = members.get(node) else { return CopyState::Own };
                 let replica = self.replicas.entry(*node).or_default();
                 let confirmation = replica.confirmation_of(share);
@@ -299,7 +318,8 @@ impl Tracked {
                 }
                 CopyState::Awaited
             });
-            // An interruption or a full disk ends the wait for a new member only if others have all replicas.
+            // A new member that still lacks its replica keeps waiting, even after an interruption or with a full disk,
+            // unless other members have all replicas.
             if awaits_newcomer && (!plan.is_full || plan.is_waiting) {
                 is_refilled = false;
             }
@@ -317,8 +337,8 @@ impl Tracked {
         }
         if is_spread {
             self.own_parts = Some(own_parts);
-            // A part stays current on its earlier replica holders until the new ones have it, so that pushes need not
-            // wait for that.
+            // Keep offering a part to its earlier replica holders until the new holders have it, so that pushes need
+            // not wait for the move.
             for (node, replica) in &self.replicas {
                 let kept =
                     replica.confirmation.as_ref().map_or(Parts::NONE, Confirmation::parts) & moving_parts;

@@ -1,4 +1,7 @@
 //! Decides which pushes and deletions a member takes back when it learns late that a machine was excluded. No I/O.
+//!
+//! A machine is excluded by replacing the secret of the swarm. A member that misses the replacement keeps accepting
+//! changes from that machine.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +11,12 @@ use serde::{Deserialize, Serialize};
 /// An exclusion that this node has missed. All times are in milliseconds since 1970.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LateExclusion {
-    /// When the member was excluded.
+    /// When the machine was excluded, by the clock of the member that reported it.
     pub(crate) at_ms: u64,
-    /// When the member was excluded, by this node's clock.
+    /// When the machine was excluded, by this node's clock.
     pub(crate) here_ms: u64,
-    /// Since when this node has had a secret that the machine lacks; `None` if it only gets one now.
+    /// Since when this node has had a secret that the machine lacks; `None` if this node is only now getting such a
+    /// secret.
     #[serde(default)]
     pub(crate) safe_since_ms: Option<u64>,
     /// The ids of the members from before the exclusion, whose signatures the machine cannot forge.
@@ -21,8 +25,10 @@ pub(crate) struct LateExclusion {
 }
 
 impl LateExclusion {
-    /// Whether a change may be that of the excluded machine `id`. The machine chooses the time of a change and can sign
-    /// it with a new key, so the time of its arrival here decides.
+    /// Whether a change may come from the excluded machine `id`.
+    ///
+    /// The machine can forge the time of a change and sign it with a new key. So a change by an untrusted author is
+    /// judged by the time at which it arrived here.
     pub(crate) fn covers(&self, id: &str, change: &NameChange, arrived_ms: Option<u64>) -> bool {
         let author = change.stamp.node.to_string();
         let unsafe_time = self.here_ms..self.safe_since_ms.unwrap_or(u64::MAX);

@@ -1,4 +1,7 @@
-//! Asks members whether the secret was replaced, or who is excluded. A member with another secret looks lost.
+//! Asks other members whether the secret of the swarm was replaced, and which machines are excluded from the swarm.
+//!
+//! A member with another secret cannot connect, so it looks lost (unreachable). Each round of questions therefore goes
+//! mainly to lost members. An answer has the member's [`Generation`]: the number of its secret, and the exclusions.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -32,7 +35,7 @@ const ROUND_MAX: Duration = Duration::from_secs(15);
 /// The number of lost members that are asked in one round.
 const ASKED_MAX: usize = 16;
 
-/// The line that a member sends to those who ask.
+/// The line of JSON that a member includes when it answers a question about its secret.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Note {
@@ -41,7 +44,7 @@ pub(crate) struct Note {
     generation: Generation,
 }
 
-/// Tells the other members the generation of this node.
+/// Returns the callback that writes this node's [`Note`], with its current generation.
 pub(crate) fn note(clock: Arc<dyn Clock>, generation: Arc<Mutex<Generation>>) -> SecretNote {
     SecretNote(Arc::new(move || {
         let note = Note { now_ms: clock.unix_ms(), generation: generation.lock().clone() };
@@ -57,7 +60,8 @@ pub(crate) struct News {
     /// The token of the other member.
     pub(crate) token: Token,
     pub(crate) step: Step,
-    /// When the member replaced this node's secret, by this node's clock; `None` if it has not.
+    /// When the secret that this node uses was replaced, by this node's clock. `None` unless the other member's secret
+    /// is its successor.
     pub(crate) replaced_ms: Option<u64>,
     /// How far this node's clock is ahead of that member's.
     pub(crate) ahead_ms: i64,
@@ -69,9 +73,10 @@ pub(crate) struct SecretWatch {
     pub(crate) state: State,
     pub(crate) token: Token,
     pub(crate) generation: Arc<Mutex<Generation>>,
-    /// False from the start of the node until the members had the time to answer. The node exchanges nothing meanwhile.
+    /// False from the start of the node until the members have had time to answer. The node exchanges no data
+    /// meanwhile.
     pub(crate) is_confirmed: watch::Sender<bool>,
-    /// The member that has last said that this node is excluded.
+    /// The member that most recently said that this node is excluded.
     pub(crate) excluded_by: Mutex<Option<NodeId>>,
 }
 
@@ -80,7 +85,7 @@ impl SecretWatch {
         self.generation.lock().clone()
     }
 
-    /// The member that says that this node is excluded, unless this node is still connected to any member.
+    /// The member that reports this node as excluded. Returns `None` while this node is connected to any member.
     pub(crate) fn excluded_by(&self) -> Option<Member> {
         let member = self.peers.member(&(*self.excluded_by.lock())?);
         let is_alone = self.peers.discovery.select(|other| other.connected.then_some(())).is_empty();
@@ -130,13 +135,14 @@ impl SecretWatch {
         let mut asking: FuturesUnordered<_> =
             asked.map(|member| discovery.ask_about_secret(member)).collect();
         let mut reports = Vec::new();
+        // Evaluate the answers twice: first the quick ones, which a starting node waits for, and then the rest.
         for limit in [ANSWERED_WITHIN, ROUND_MAX] {
             let all = async {
                 while let Some(report) = asking.next().await {
                     reports.extend(report.map(|report| (report, self.peers.runtime.clock.unix_ms())));
                 }
             };
-            // A member that has not answered by then counts as away.
+            // A member that has not answered within the limit counts as away.
             let _ = timeout(&*self.peers.runtime.clock, limit, all).await;
             match self.choose(std::mem::take(&mut reports)).await {
                 Ok(Some(news)) => return Some(news),
@@ -153,8 +159,10 @@ impl SecretWatch {
         None
     }
 
-    /// Returns the first report that this node must act on. Each report comes with the time of its arrival. An excluded
-    /// machine may claim that the others are excluded, so the members that the fewest reports exclude come first.
+    /// Returns the first report that this node must act on.
+    ///
+    /// Each report comes with the time of its arrival. An excluded machine may claim that the others are excluded, so
+    /// the reports are sorted by how many reports exclude their sender, fewest first.
     async fn choose(&self, reports: Vec<(SecretReport, u64)>) -> io::Result<Option<News>> {
         let own = self.generation();
         let exclusion =
@@ -167,8 +175,8 @@ impl SecretWatch {
                 Note { now_ms: at_ms, generation: Generation { issued_ms: at_ms, ..own.clone() } };
             let mut note: Note = match serde_json::from_str(&report.note) {
                 Ok(note) => note,
-                // An earlier release does not say whom it excludes, so only the successor of this node's own secret is
-                // safe.
+                // An earlier release sends no note, so its exclusions are unknown. Accept its answer only if the
+                // question was about this node's current secret.
                 Err(_) if report.is_about_current => old_release,
                 Err(_) => return None,
             };
@@ -185,11 +193,12 @@ impl SecretWatch {
             let token = match report.successor.parse::<Token>() {
                 Ok(token) => token,
                 Err(_) if report.is_about_current && report.successor.is_empty() => self.token.clone(),
-                // The member is behind, and will ask this node.
+                // The member still uses an older secret, and will ask this node for the new one.
                 Err(_) => continue,
             };
             let relation = Relation::of(&token.secret, &self.token.secret, report.is_about_current);
             let was_replaced = relation != Relation::Same && self.state.is_replaced(&token).await?;
+            // This node has the current secret, but its key is excluded. It must act, so that it gets a new key.
             let has_old_key = relation == Relation::Same && own.excludes(&self.peers.discovery.id());
             let step = own.step(&note.generation, relation, was_replaced);
             if let Some(step) = step.or(has_old_key.then(|| Step::Learn(own.clone()))) {

@@ -20,10 +20,12 @@ use crate::heartbeats::HEARTBEAT_EVERY;
 /// The number of new members that are remembered.
 const NEWCOMERS_MAX: usize = 256;
 
-/// A member of an earlier release counts as done when nothing has been offered for this long.
+/// A member of an earlier release cannot report its progress. It counts as done when no member has offered this node a
+/// replica for this long.
 const OFFERS_ENDED_AFTER: Duration = Duration::from_secs(5);
 
-/// The sessions of the members that have asked, each with whether the replicas were planned again for it.
+/// The new members that have asked for their share, keyed by id and session (which changes at each restart). The flag
+/// says whether this node has planned its replicas again for that member.
 pub(crate) struct Newcomers(Lru<(NodeId, u64), Arc<AtomicBool>>);
 
 impl Default for Newcomers {
@@ -35,9 +37,9 @@ impl Default for Newcomers {
 /// The response to `GET /peer/v1/share`.
 #[derive(Serialize, Deserialize)]
 struct ShareProgress {
-    /// The repositories that the responding member still copies; `None` until it knows.
+    /// The number of repositories that the responding member is still copying; `None` until it has planned them.
     pending: Option<usize>,
-    /// One of them, with its last error.
+    /// One of these repositories, with its last error.
     #[serde(default)]
     example: Option<String>,
     /// The number of storage members that answer the responding member, including the one that asks.
@@ -48,9 +50,10 @@ struct ShareProgress {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Share {
     Complete,
-    /// The largest number of repositories that one member still copies, and one of them.
+    /// Replicas are still arriving. Has the highest number of pending repositories that any member reports, and an
+    /// example.
     Arriving(usize, Option<String>),
-    /// The members are done, but this layer is not on the disk, for this reason.
+    /// The members are done, but a layer is not on this node's disk. The text names the layer and the reason.
     Lacking(String),
     /// Not all members have reported their progress.
     Unknown,
@@ -59,11 +62,12 @@ pub(crate) enum Share {
 }
 
 impl Safety {
-    /// Handles `GET /peer/v1/share`. A new member may replace one that is away, so the replicas of those that do not
-    /// answer now are made again at once.
+    /// Handles `GET /peer/v1/share`. A new member may replace a member that is away. So the replicas on members that do
+    /// not answer now are recreated elsewhere at once.
     pub(crate) fn on_share_request(self: &Arc<Self>, member: Option<&Member>, request: &Request) -> Response {
         let instance = request.get("instance").and_then(|text| text.parse().ok());
-        // Its permissions and its role are those of its current description.
+        // Ignore the member until it has described itself since its last start (`instance`), because its permissions
+        // and role come from that description.
         let member = member.filter(|member| member.is_ready() && Some(member.instance) == instance);
         let is_planned = member.is_some_and(|member| {
             let mut is_new = false;
@@ -102,7 +106,7 @@ impl Safety {
     /// Asks the connected members whether they are still copying replicas, and then checks this node's own layers.
     pub(crate) async fn ask_for_share(&self) -> Share {
         let mut members = self.peers.connected();
-        // A member that is silent for a moment may have more for this node.
+        // A member that is silent for a moment may have more replicas for this node.
         let is_interrupted = members.iter().any(|member| self.may_return(member));
         members.retain(|member| member.connected && self.peers.answers(member));
         let Some(met_ms) = members.iter().map(|member| member.session_ms).min() else {
@@ -127,6 +131,7 @@ impl Safety {
                     pending = pending.max(count);
                     expected = expected.max(members);
                 }
+                // The member runs an earlier release, which does not know the request.
                 Ok(None) => {
                     is_known &= has_settled && self.replication.without_offers_for() > OFFERS_ENDED_AFTER
                 }
@@ -139,7 +144,8 @@ impl Safety {
         if !is_known {
             return Share::Unknown;
         }
-        // Members that this node never reaches, or whose accounts it cannot get, must not keep it unready for ever.
+        // Wait for the remaining members only shortly after joining. Otherwise this node would stay unready for ever if
+        // it cannot reach a member or get its accounts.
         if !has_settled && !self.has_met_all(&members, expected).await {
             return Share::Unknown;
         }
@@ -151,7 +157,8 @@ impl Safety {
         }
     }
 
-    /// Whether this node knows as many storage members as the others, and has their accounts, on which its share depends.
+    /// Whether this node knows as many storage members as the other members do, and has the same user accounts as they
+    /// have. Its share depends on both.
     async fn has_met_all(&self, members: &[Member], expected: usize) -> bool {
         let sharers =
             members.iter().filter(|member| self.peers.sharing.shares_accounts && member.shares_accounts);

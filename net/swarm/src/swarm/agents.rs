@@ -1,5 +1,6 @@
-//! The requests of an agent to the other agents of its swarm, about images and logins, and the check that it reaches
-//! them.
+//! Lets an agent ask the other agents of its swarm about images and logins, and checks that it can reach them.
+//!
+//! An agent is a node that caches the images of upstream registries for its machine, and shares them with other agents.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,7 +24,7 @@ const ASKED_MAX: usize = 16;
 /// The time limit for an answer. It is short because a pull waits for the answers.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Why an agent shares nothing with others that it should reach.
+/// Why an agent is cut off from the other agents.
 #[derive(Debug, thiserror::Error)]
 pub enum Isolation {
     /// No bootstrap name resolves. This agent may also be the only one.
@@ -40,7 +41,7 @@ pub enum Isolation {
 /// The agents that have a repository, and then the nearest ones.
 async fn agents_for(running: &Running, repository: &RepositoryName) -> Vec<NodeId> {
     let mut agents = Vec::new();
-    // The directory may not know of a pull that has just happened.
+    // Add the connected agents, because the list of agents with the repository may miss a very recent pull.
     for member in running.locator.holders(repository).await.into_iter().chain(running.peers.connected()) {
         if !agents.contains(&member.node) && !running.peers.is_unresponsive(&member.node) {
             agents.push(member.node);
@@ -50,7 +51,8 @@ async fn agents_for(running: &Running, repository: &RepositoryName) -> Vec<NodeI
 }
 
 impl Swarm {
-    /// What other agents know about a tag or digest, and about the login with this hash.
+    /// Asks other agents what they know about a tag or digest, above all whether it is public. They also say what they
+    /// know about `login`, the hash of a client's credentials.
     pub fn ask_publicity<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -91,8 +93,8 @@ impl Swarm {
         })
     }
 
-    /// Why this agent is isolated; `None` if it reaches the others, or is the only one. Some machines being off does
-    /// not count as isolation.
+    /// Why this agent is isolated; `None` if it reaches the others, or is the only one. The agent is not isolated just
+    /// because some machines are switched off.
     #[must_use]
     pub fn isolation(&self) -> Option<Isolation> {
         let running = self.connection.running().filter(|running| running.peers.guest.is_none())?;

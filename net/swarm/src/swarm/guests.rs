@@ -1,5 +1,5 @@
-//! Support for guests, which pull from a swarm without being members. A member passes their connections on to a queue,
-//! and a guest runs a swarm of guests.
+//! Support for guests, which pull from a swarm without being members. This file covers both sides: a member accepts the
+//! connections of guests, and a guest forms a separate swarm with other guests.
 
 use std::sync::Arc;
 
@@ -23,13 +23,14 @@ impl Swarm {
         self.connection.guests.get().cloned()
     }
 
-    /// The issuer for the current secret.
+    /// The issuer of guest tokens and permits, which is derived from the current secret of the swarm.
     #[must_use]
     pub fn issuer(&self) -> Option<Issuer> {
         self.connection.running().map(|running| Issuer::new(&running.token.secret))
     }
 
-    /// This member, and then the storage members at which the same logins work, nearest first.
+    /// The members that a guest may use: this member, and then the storage members that accept the same logins, nearest
+    /// first.
     #[must_use]
     pub fn members_for_guests(&self) -> Vec<KnownMember> {
         let Some(running) = self.connection.running() else { return Vec::new() };
@@ -53,12 +54,13 @@ impl Swarm {
         [own].into_iter().chain(others).map(known).collect()
     }
 
-    /// Makes this node a guest, whose swarm is that of the guests. Must be called once before [`Swarm::start`].
+    /// Makes this node a guest, so that its swarm consists of other guests. Must be called once before
+    /// [`Swarm::start`].
     pub fn be_guest(&self, guest: Guest) {
         let _ = self.connection.guest.set(Arc::new(guest));
     }
 
-    /// The state of this node if it is a guest. With `greets`, it asks the members first.
+    /// The state of this node if it is a guest. If `greets` is set, the node contacts the members first to refresh it.
     pub async fn guest_status(&self, greets: bool) -> Option<GuestStatus> {
         let guest = self.connection.guest.get()?;
         let running = self.connection.running()?;
@@ -68,7 +70,7 @@ impl Swarm {
         Some(GuestStatus { guests: running.peers.connected().len(), ..guest.host.status() })
     }
 
-    /// Answers another guest, if this node is one.
+    /// Answers a request of another guest. Returns `None` if this node is not a guest.
     pub(crate) async fn answer_guest(&self, node: &NodeId, request: &Request) -> Option<Response> {
         let guest = self.connection.guest.get()?;
         let Some(running) = self.connection.running() else { return Some(Response::unknown()) };

@@ -1,4 +1,6 @@
 //! Implements [`JobPeers`] for the swarm, so that the registry can list the members' workers and send jobs to them.
+//!
+//! A worker is a node that runs background jobs, such as sending webhooks or copying images to other registries.
 
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ const REQUEST_MAX: Duration = Duration::from_secs(40);
 impl JobPeers for Swarm {
     fn workers(&self) -> Option<Workers> {
         let Some(running) = self.connection.running() else {
+            // While the node reconnects, report an unsettled swarm, so that the node does not take over all jobs.
             let id = String::new();
             let rank = Rank::Storage;
             let own =
@@ -26,13 +29,13 @@ impl JobPeers for Swarm {
                 Workers { topology: Topology::Swarm, own, others: Vec::new(), is_settled: false };
             return self.connection.is_reconnecting().then_some(reconnecting);
         };
-        // Guests do no work for each other.
+        // Guests, which pull from a swarm without being members, run no jobs for each other.
         if running.peers.guest.is_some() {
             return None;
         }
         let mut workers = running.jobs.workers();
-        // An excluded machine is never settled. Otherwise it would take over all jobs, and send its outdated tags to
-        // other registries.
+        // A machine that was excluded from the swarm never treats its list of workers as settled (complete). Otherwise
+        // it would take over all jobs, and send its outdated tags to other registries.
         workers.is_settled &= running.secrets.excluded_by().is_none();
         Some(workers)
     }

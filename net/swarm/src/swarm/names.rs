@@ -1,5 +1,5 @@
-//! Implements [`Names`] for the swarm, through which the registry keeps its tags and manifests in sync with other
-//! members.
+//! Implements [`Names`] for the swarm. Through this trait, the registry keeps its names (tags and manifest digests) in
+//! sync with other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,17 @@ impl Swarm {
         self.connection.running().filter(|running| running.peers.sharing.is_shared(repository))
     }
 
+    /// Announces a push or a deletion, and waits until enough members have a copy of the change.
     async fn on_change(&self, repository: &RepositoryName, is_push: bool) -> Result<Copies, NamesError> {
         let required = self.connection.settings.required_copies();
         let Some(running) = self.connection.running() else {
+            // No other member can get a copy now. Fail if more than one copy is required.
             let settings = &self.connection.settings;
             if self.connection.is_reconnecting() {
                 if required > 1 {
                     return Err(NamesError::Reconnecting);
                 }
+                // By default a push waits briefly for a second copy, so report that there is none.
                 if settings.acknowledge.is_none() && settings.copies > 1 {
                     return Ok(Copies::OnlyHere);
                 }
@@ -44,6 +47,7 @@ impl Swarm {
         running.names.announce_deletions(repository).await;
         let leased_until = running.locator.leased_until(repository);
         let acknowledged = running.replication.acknowledge(repository, is_push).await;
+        // Wait until the leases have expired, because other members may serve the old tags until then.
         if let Some(until) = leased_until {
             clock.sleep(until.saturating_sub(clock.monotonic())).await;
         }
@@ -116,12 +120,13 @@ impl Names for Swarm {
 
     fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError> {
         match self.connection.running() {
-            // The members of an agent or a guest have only cached copies.
+            // An agent or a guest only caches another registry. So do the other nodes of its swarm, so its lists need
+            // no confirmation.
             _ if self.connection.settings.is_agent => Ok(Freshness::Current),
             Some(running) => {
                 let freshness = running.peers.confirm_list(list, begun)?;
-                // One of two servers answers alone. Its lists of tags stay unconfirmed, because retention rules delete
-                // based on them.
+                // In a swarm of two storage members, either one may list referrers without the other. Lists of tags
+                // stay unconfirmed, because retention rules delete images based on them.
                 let is_answer = matches!(list, ListOf::Referrers(..)) && self.is_one_of_two();
                 Ok(if is_answer { Freshness::Current } else { freshness })
             }

@@ -5,8 +5,8 @@ use dockless_meta::NodeId;
 use super::Swarm;
 
 impl Swarm {
-    /// The public key of this node and its signature of `message`, which must begin with a prefix for its purpose.
-    /// `None` outside a swarm.
+    /// Signs `message`, and returns this node's public key and the signature; `None` outside a swarm. The message must
+    /// begin with a prefix that identifies its purpose.
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> Option<([u8; 32], [u8; 64])> {
         self.connection.running().map(|running| (running.peers.key.id().0, running.peers.key.sign(message)))

@@ -7,7 +7,7 @@ use dockless_runtime::{Impact, Problem, ProblemKind};
 use super::Swarm;
 use crate::safety::Share;
 
-/// The most members that a problem names.
+/// The maximum number of members that a problem names.
 const NAMED_MAX: usize = 10;
 
 const REFUSES_CLIENTS: ProblemKind = ProblemKind {
@@ -38,6 +38,7 @@ const UNDER_REPLICATED: ProblemKind = ProblemKind::warning(
     "switch no member off, and see `dockless swarm status`",
 );
 
+/// A new member is *filling* until it has its share: the replicas that it should hold.
 const FILLING: ProblemKind = ProblemKind {
     code: "copies",
     impact: Impact::Pulls,
@@ -46,7 +47,7 @@ const FILLING: ProblemKind = ProblemKind {
     remedy: "wait, or start the other members; see `dockless swarm status`",
 };
 
-/// Like `FILLING`, but with a fixed summary, because the details name repositories.
+/// Like `FILLING`, but with a fixed summary, because the details contain repository names.
 const LACKING: ProblemKind = ProblemKind { summary: Some("this new member waits for replicas"), ..FILLING };
 
 const EXCLUDED: ProblemKind = ProblemKind {
@@ -95,6 +96,7 @@ impl Swarm {
         let Some(running) = self.connection.running() else {
             return problems;
         };
+        // An agent only caches upstream registries, so the remaining problems do not apply to it.
         if self.connection.settings.is_agent {
             return problems;
         }
@@ -110,6 +112,7 @@ impl Swarm {
         let mut lost = peers.lost_members();
         for node in peers.statuses.silent() {
             if peers.member(&node).connected {
+                // The second value, the time when the member was last seen, is not used here.
                 lost.push((node, 0));
             }
         }
@@ -123,6 +126,8 @@ impl Swarm {
         if knows_no_member && peers.discovery.expects_members() && !peers.is_only_member() {
             problems.push(UNREACHED.with("no address of its token or of `swarm.bootstrap` answers"));
         }
+        // Withdrawn images were moved to repositories whose names begin with `WITHDRAWN_PREFIX`. Look for the first
+        // one.
         let first = peers
             .registry
             .stored()

@@ -21,9 +21,11 @@ impl Swarm {
     /// Handles a request of another member.
     pub fn answer<'a>(self: &'a Arc<Self>, node: &'a NodeId, request: Request) -> BoxFuture<'a, Response> {
         Box::pin(async move {
+            // If this node is a guest (it pulls from a swarm without being a member), it has its own handler.
             if let Some(response) = self.answer_guest(node, &request).await {
                 return response;
             }
+            // A starting node first asks the members who is excluded, and may switch to a new secret as a result.
             if let Some(confirmed) = self.connection.running().map(|running| running.peers.client.confirmed())
                 && !confirmed.await
             {
@@ -48,8 +50,8 @@ impl Swarm {
                 return self.connection.uploads.on_status_request(&running.peers, node, &request).await;
             }
             let mut member = running.peers.discovery.member(node);
-            // Fetch the member's description first. Without it, private content would look absent to a member that has
-            // just connected.
+            // Wait until the member has described itself (`protocol` is 0 until then). Its permissions depend on the
+            // description, so private content would otherwise look absent to a member that has just connected.
             if running.peers.sharing.has_accounts()
                 && matches!(
                     request.path.as_str(),
@@ -73,7 +75,8 @@ impl Swarm {
         })
     }
 
-    /// Handles `POST /peer/v1/rotate`. The response says whether this node takes the rotation.
+    /// Handles `POST /peer/v1/rotate`. The request has a new secret for the swarm, and the response says whether this
+    /// node accepts it.
     fn on_rotation(self: &Arc<Self>, node: &NodeId, request: &Request) -> Response {
         let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
         if self.connection.running().is_some_and(|running| is_overdue(&running.peers, node, &rotation)) {
@@ -117,6 +120,7 @@ impl Running {
             "changes" if is_read => match readable {
                 Some(repository) => {
                     Box::pin(self.names.compare_before_answering(&repository)).await;
+                    // Tags and digests are grouped into buckets. The member may ask only for those that differ.
                     let buckets = request.get("buckets").and_then(Differences::parse);
                     let is_wanted =
                         |name: &Reference| buckets.as_ref().is_none_or(|buckets| buckets.contains(name));
@@ -127,6 +131,7 @@ impl Running {
             "manifests" if is_read => match readable {
                 Some(repository) => {
                     let view = self.peers.registry.stored().view()?;
+                    // Expired manifests are left out, unless the member asks for `all`.
                     let is_offered = |digest: &Digest| {
                         Ok(request.get("all").is_some()
                             || self.replication.offer_of(&view, &repository, digest)?.is_some())
@@ -135,6 +140,7 @@ impl Running {
                 }
                 None => Err(Error::NameUnknown),
             },
+            // The digests of the blobs in the repository.
             "linked" if is_read => {
                 let blobs = self
                     .peers
@@ -147,7 +153,9 @@ impl Running {
                     ..Names::default()
                 }))
             }
+            // When the images were last used, for retention rules.
             "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
+            // Leftovers are stray copies that release 0.3.0 stored under short repository names.
             "leftovers" if is_read && member.is_some() => self.leftovers.on_request(request),
             "links" if is_read => self.names.on_links_request(member, request).await,
             "deletions" if is_post => {
@@ -166,6 +174,7 @@ impl Running {
                 )
                 .await
             }
+            // Whether this node has any manifest of the repository.
             "holds" if is_read => match readable {
                 Some(repository)
                     if !self.peers.registry.stored().view()?.manifests(&repository, None, 1)?.is_empty() =>
@@ -178,6 +187,7 @@ impl Running {
                 Ok(name) if self.peers.sharing.has(member, &name)? => Ok(Response::json(&true)),
                 _ => Ok(Response::unknown()),
             },
+            // A new member asks whether it has received all replicas that it should hold.
             "share" if is_read => Ok(self.safety.on_share_request(member, request)),
             "progress" if is_read => self.answer_progress(member, request),
             "repositories" if is_read => self.shared_repositories(member, request).await,
@@ -197,6 +207,7 @@ impl Running {
             "layer-part" if is_post => self.downloader.answer_layer_part(member, &request.body).await,
             "delta-sender" if is_post => self.downloader.answer_delta_sender(member, &request.body),
             "summary" if is_post => Ok(self.replication.on_summary(*node, &request.body).await),
+            // The member hands over its records (claims) of which nodes have which repositories.
             "directory" if is_post => {
                 let claims = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
                 self.locator.inherit_claims(member, claims);
@@ -212,6 +223,7 @@ impl Running {
                 self.peers.merge_departures(&departed);
                 Ok(Response::json(&true))
             }
+            // The member asks for the last place in the chain of nodes that pull from a repository.
             "ticket" if is_post => {
                 let asked = serde_json::from_slice::<TicketRequest>(&request.body).ok();
                 let asked = asked.filter(|asked| self.peers.sharing.may_read(member, &asked.repository));
@@ -237,7 +249,7 @@ impl Running {
         }
     }
 
-    /// The tags of images that an engine of this machine has and this node shares.
+    /// The tags of images that this node shares from the container engines on its machine.
     async fn engine_tags(&self, repository: &RepositoryName) -> Result<Response, Error> {
         let mut names = Vec::new();
         for engine in &self.peers.engines {
@@ -247,8 +259,8 @@ impl Running {
         Ok(Response::json(&Names { names, ..Names::default() }))
     }
 
-    /// A page of the repositories in the registry, merged with those that engines or the registry beside this node
-    /// share.
+    /// A page of the repositories in the registry, merged with those shared from container engines or from another
+    /// registry that runs beside this node.
     async fn shared_repositories(
         &self,
         member: Option<&Member>,
@@ -275,8 +287,11 @@ impl Running {
         }))
     }
 
-    /// A blob in any repository that is shared with the member, or public if there is none. Otherwise, the blob of the
-    /// given repository, which an engine may have.
+    /// Serves a blob from any stored repository that the member may read. An unknown member may read only public
+    /// repositories.
+    ///
+    /// If no such repository has the blob, it is served from `readable`, the requested repository. A container engine
+    /// may have it there.
     async fn blob(
         &self,
         member: Option<&Member>,
@@ -284,9 +299,10 @@ impl Running {
         digest: Digest,
         request: &Request,
     ) -> Result<Response, Error> {
-        // The member links the blob into the repository that it names, and serves it to the readers of that repository.
-        // So if it names one, search only public repositories.
+        // If the request names a repository, search only public repositories (`reader` is `None`), because the member
+        // will serve the blob to everyone who may read the named repository.
         let reader = if request.repository().is_none() { member } else { None };
+        // With `linked`, the blob must be in the requested repository, so no others are searched.
         let shared = match request.get("linked") {
             Some(_) => None,
             None => self.peers.sharing.shared_holder(reader, &digest)?,

@@ -1,5 +1,7 @@
-//! Compares registry settings across members: whether the others apply the settings in the ledger, and whether their
-//! configuration files have the same settings.
+//! Compares registry settings across members: whether the others apply the settings in the ledger (the metadata store),
+//! and whether their configuration files have the same settings.
+//!
+//! The code calls the registry settings in a configuration file *rules*.
 
 use std::sync::atomic::Ordering;
 
@@ -9,7 +11,7 @@ use dockless_transport::Member;
 use super::Swarm;
 
 impl Swarm {
-    /// Tells the other members this hash of the settings of the registry in this node's configuration.
+    /// Sets the hash of this node's rules, which is sent to the other members.
     pub fn announce_rules(&self, hash: u64) {
         self.connection.rules_hash.store(hash, Ordering::Relaxed);
     }
@@ -20,8 +22,8 @@ impl Swarm {
         self.connection.running().is_some() && !self.connection.accounts.is_shared()
     }
 
-    /// The members whose release is too old to apply the settings. If this node shares its settings, members that do
-    /// not share them are also listed until they have answered.
+    /// The members whose release is too old to apply the settings. If this node shares its settings, the list also has
+    /// each member that does not share them and has not reported its status yet.
     #[must_use]
     pub fn members_without_settings(&self) -> Vec<String> {
         let Some(running) = self.connection.running() else { return Vec::new() };
@@ -36,7 +38,7 @@ impl Swarm {
         members.iter().filter(|member| !member.shares_accounts).filter(is_outdated).map(label).collect()
     }
 
-    /// The members whose configuration has other settings of the registry than this node's.
+    /// The members whose rules differ from this node's.
     #[must_use]
     pub fn members_with_other_rules(&self) -> Vec<String> {
         let Some(running) = self.connection.running() else { return Vec::new() };

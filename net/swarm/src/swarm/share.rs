@@ -1,4 +1,4 @@
-//! Finds out when a new member has its share of the replicas.
+//! Finds out when a new member has its share: the replicas that it should hold. Until then, the member is *filling*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::safety::Share;
 /// The pauses between two questions about the share.
 const ASK_AGAIN: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
-/// How long a node whose token names no member looks for others, before it takes itself for the first.
+/// How long a node whose token names no member looks for others, before it assumes that it is the first member.
 const FIRST_AFTER: Duration = Duration::from_secs(15);
 
 impl Swarm {
@@ -34,7 +34,8 @@ impl Swarm {
                     // If saving fails, the next start asks again.
                     let _ = self.connection.joining.join.save().await;
                 }
-                // The first member of a swarm stays ready while it asks the second.
+                // Keep the previous state, so that the first member of a swarm stays ready while it asks the second
+                // member about its share.
                 Some(Share::Complete | Share::Unknown) | None => {}
                 Some(share) => *self.connection.joining.share.lock() = share,
             }
@@ -50,7 +51,8 @@ impl Swarm {
             return share;
         }
         let peers = &running.peers;
-        // A token with addresses was printed by a member.
+        // This node is not the first if it knows a member, or if its token has addresses: only a member prints such a
+        // token.
         if !running.token.addresses.is_empty() || !peers.discovery.members().is_empty() {
             return Share::Unknown;
         }
@@ -58,6 +60,7 @@ impl Swarm {
         let has_searched =
             peers.joined_at.is_none_or(|at| self.connection.runtime.clock.monotonic() > at + FIRST_AFTER);
         let is_only_member = peers.is_only_member();
+        // The only member already has all images that exist. Other nodes first search for `FIRST_AFTER`.
         if is_only_member && has_images {
             Share::Complete
         } else if !is_only_member && !has_searched {

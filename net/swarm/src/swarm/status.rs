@@ -29,7 +29,7 @@ const RECONNECTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(1
 /// The maximum number of conflicts of immutable tags in a status.
 const CONFLICTS_MAX: usize = 100;
 
-/// How long the status names the tags that a join has changed.
+/// How long the status lists the tags that were replaced when this node joined the swarm.
 const REPLACED_SHOWN_FOR_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Why a request failed.
@@ -48,7 +48,7 @@ impl Swarm {
     /// Handles a request of the owner of this node.
     pub fn administer<'a>(&'a self, route: &'a Route, body: &'a [u8]) -> BoxFuture<'a, Response> {
         Box::pin(async move {
-            // A node reconnects when its logins or its secret change.
+            // Wait while the node reconnects, which it does when its logins or its secret change.
             let clock = &self.connection.runtime.clock;
             let until = self.connection.runtime.clock.monotonic() + RECONNECTED_WITHIN;
             while self.connection.is_reconnecting()
@@ -94,7 +94,8 @@ impl Swarm {
                 let JoinToken { token } = read::<op::JoinSwarm>(body)?;
                 self.join(token.parse()?).await?;
                 let status = self.status().await?;
-                // After a crash, the node asks the saved members for a new secret. A background task saves them too.
+                // Save the members now, because after a crash the node asks them whether the secret was replaced.
+                // Ignore a failure, because a background task saves them too.
                 if let Some(running) = self.connection.running() {
                     let _ = running.save_members(&self.connection.state).await;
                 }
@@ -200,10 +201,12 @@ impl Swarm {
         let own = running.peers.own_status(None);
         let settings = &peers.sharing.settings;
         let census = running.safety.measure().await?;
-        // A deleted repository is not listed for as long as the swarm is too small.
+        // A deletion needs only as many replicas as the swarm can have. Otherwise a deleted repository would stay
+        // listed for as long as the swarm has fewer storage members than `copies`.
         let wanted =
             |entry: &UnderReplicated| if entry.is_deletion { census.wanted } else { settings.copies };
         let short = census.short.iter().filter(|entry| entry.replicas.answering < wanted(entry));
+        // `away` has the repositories that have enough replicas only if members that are briefly away are counted.
         let (too_few, away): (Vec<_>, Vec<_>) = short.partition(|entry| entry.replicas.whole < wanted(entry));
         let join = self.connection.joining.join.record().clone();
         let is_join_recent = self.connection.runtime.clock.unix_ms() < join.joined_ms + REPLACED_SHOWN_FOR_MS;
@@ -306,7 +309,8 @@ impl Running {
         self.peers.discovery.members().iter().map(shown).collect()
     }
 
-    /// Whether this node has all of a repository that needs a backup.
+    /// Whether a backup of this node would contain the whole repository. A mirror of an upstream registry needs no
+    /// backup, so it counts as whole.
     async fn has_whole(&self, repository: &RepositoryName) -> Result<bool, dockless_registry::Error> {
         let peers = &self.peers;
         let replicas = self.locator.replicas();
@@ -348,13 +352,15 @@ impl Running {
             view.manifests(repository, None, 1).is_ok_and(|manifests| !manifests.is_empty())
         });
         let mut holders = self.locator.holders(repository).await;
-        // The directory names only some of the members that have pulled it.
+        // Also ask the other connected members, because the lookup finds only some of those that have pulled the
+        // repository.
         let mut others = self.peers.connected();
         others.retain(|other| other.connected && holders.iter().all(|holder| holder.node != other.node));
         holders.extend(others);
         self.providers(is_here, &holders, &format!("/peer/v1/holds?repository={repository}")).await
     }
 
+    /// Requests `path` from each member, and lists those that have the content. This node comes first if `is_here`.
     async fn providers(&self, is_here: bool, members: &[Member], path: &str) -> Providers {
         let mut providers = Vec::new();
         if is_here {

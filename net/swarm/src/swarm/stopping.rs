@@ -1,4 +1,4 @@
-//! Whether the machine of a member may be switched off, and what a member does before it stops.
+//! Decides whether the machine of a member may be switched off, and lets other members copy its images before it stops.
 
 use dockless_oci::RepositoryName;
 use dockless_rest::nodes::{ReplicaCount, SwarmSafety};
@@ -8,15 +8,16 @@ use crate::connection::Running;
 use crate::error::SwarmError;
 use crate::replication::UnderReplicated;
 
-/// The file in the directory of the swarm that lists, as JSON, the repositories that no other member had confirmed when
-/// the node last stopped.
+/// A JSON file in the swarm's state directory. It lists the repositories of which no other member had confirmed a copy
+/// when the node last stopped.
 pub const LEFT_BEHIND_FILE: &str = "left-behind";
 
-/// The number of repositories that a response or that file names.
+/// The maximum number of repositories that are listed in a response or in `LEFT_BEHIND_FILE`.
 const NAMED_MAX: usize = 100;
 
 impl Swarm {
-    /// Whether the node is a member that may have the only copy of something.
+    /// Whether the node is a member that may have the only copy of something. An agent never does, because it only
+    /// caches upstream registries.
     #[must_use]
     pub fn may_hand_over(&self) -> bool {
         !self.connection.settings.is_agent && self.connection.running().is_some()
@@ -49,6 +50,7 @@ impl Swarm {
         let _ = self.connection.state.save(LEFT_BEHIND_FILE, &(count, unconfirmed)).await;
     }
 
+    /// Reports whether this machine may be switched off, and which content would be at risk.
     pub(crate) async fn safety(&self) -> Result<SwarmSafety, SwarmError> {
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
         let census = running.safety.measure().await?;
@@ -62,6 +64,8 @@ impl Swarm {
                 && !running.peers.is_cache()
                 && running.locator.has_replica(name)
         };
+        // Split the repositories that are pushed here and never copied. `unshared` has those that the configuration
+        // keeps on this node; only the others make it unsafe to switch off.
         let (unreplicated, unshared): (Vec<_>, Vec<_>) = sharing
             .pushed_here()?
             .into_iter()
@@ -88,7 +92,7 @@ fn on_other_members(entry: &UnderReplicated) -> ReplicaCount {
 }
 
 impl Running {
-    /// The volumes of this node by their repositories. A swarm replicates only their snapshots.
+    /// The repository names of this node's volumes. A swarm replicates only the snapshots of a volume.
     pub(crate) fn volumes(&self) -> Vec<RepositoryName> {
         let volumes = self.peers.registry.volumes().map(|volumes| volumes.sizes()).unwrap_or_default();
         volumes.into_iter().map(|volume| volume.repository).collect()

@@ -1,4 +1,5 @@
-//! Exchanges the last uses of images between the members, for retention: `/peer/v1/uses`.
+//! Exchanges *uses* between the members over `/peer/v1/uses`. A use is the time at which an image was last used, for
+//! example by a pull. Retention rules need the uses on all members before they delete an image.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::connection::Running;
 /// How long a member may take to list the uses in a large repository.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// How long a leaving node passes on its uses. A silent member must not keep it from leaving.
+/// The time limit for a leaving node to pass on its uses. A silent member must not keep it from leaving.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(15);
 
 /// The number of members that are asked concurrently.
@@ -31,11 +32,11 @@ const ANNOUNCED_MAX: usize = 400;
 /// The number of repositories that are read at once.
 const PAGE: usize = 1_000;
 
-/// A member that was not seen for 30 days is taken to have served no pulls since.
+/// A member that was not seen for 30 days is assumed to have served no pulls since then.
 const GONE_AFTER_MS: u64 = 30 * 24 * 3_600_000;
 
-/// The number of reports whose times are remembered, some 20 MB: those of a hundred members in 2,000 repositories
-/// with expired images.
+/// The maximum number of remembered report times, which take about 20 MB. This is enough for 100 members and 2,000
+/// repositories with expired images.
 const REPORTS_MAX: usize = 200_000;
 
 /// When each member last reported its uses in a repository, by the clock of this node. Without an entry, as after a
@@ -70,7 +71,8 @@ impl UsePeers for Swarm {
         else {
             return Ok(());
         };
-        // In a large swarm a node does not know all members, but each of them announces its uses to the holders.
+        // In a large swarm a node does not know all members, so also ask the holders: the members that have the
+        // repository. Every member announces its uses to them.
         let mut members = running.peers.discovery.members();
         members.extend(running.locator.holders(repository).await);
         members.sort_by_key(|member| (member.is_reachable(), member.node));
@@ -87,6 +89,7 @@ impl UsePeers for Swarm {
                 if has_reported {
                     self.use_reports.0.insert(key, begun_ms);
                 } else {
+                    // The time 0 means that the member has never reported.
                     missing.push((self.use_reports.0.get(&key).unwrap_or(0), member));
                 }
             }
@@ -103,8 +106,10 @@ impl UsePeers for Swarm {
 }
 
 impl Running {
-    /// Answers a request for the uses in a repository, or takes an announcement. `readable` is the repository if the
-    /// member may read it. Otherwise the list is empty, because 404 is the response of an older release.
+    /// Answers a request for the uses in a repository, or takes an announcement.
+    ///
+    /// `readable` is the repository if the member may read it. If the member may not, it gets an empty list, because a
+    /// 404 would look like the response of an older release.
     pub(crate) async fn answer_uses(
         &self,
         readable: Option<RepositoryName>,
@@ -154,6 +159,7 @@ impl Running {
     }
 
     async fn send_uses(&self, node: &NodeId, repository: &RepositoryName, uses: &Uses) {
+        // Send at least one request, even without manifests, because it also carries `unknown_until_ms`.
         for first in (0..uses.manifests.len().max(1)).step_by(ANNOUNCED_MAX) {
             let manifests = uses.manifests[first..].iter().take(ANNOUNCED_MAX).cloned().collect();
             let request = post(&path(repository), &Uses { manifests, ..*uses });
@@ -166,8 +172,8 @@ impl Running {
 
     /// Merges a member's uses, and returns whether they are known now. A member that `has_failed` is not asked again.
     async fn gather_uses(&self, member: &Member, repository: &RepositoryName, has_failed: bool) -> bool {
-        // The name of a private repository is not sent to a member that cannot serve it. A member that was never seen
-        // has not said yet whether it has accounts.
+        // Skip a member that may not read the repository: it cannot have served it, and must not learn a private name.
+        // A member that was never seen (`seen_ms` is 0) is still asked, because its permissions are unknown.
         if member.seen_ms > 0 && !self.peers.sharing.may_read(Some(member), repository) {
             return true;
         }
@@ -183,6 +189,7 @@ impl Running {
         self.peers.registry.retention().merge_uses(repository, uses).await.is_ok()
     }
 
+    /// An empty report. Uses up to `unknown_until_ms` may be missing from it; 0 means that none are missing.
     fn no_uses_since(&self, unknown_until_ms: u64) -> Uses {
         Uses { now_ms: self.peers.runtime.clock.unix_ms(), unknown_until_ms, manifests: Vec::new() }
     }

@@ -1,5 +1,8 @@
 //! Keeps the number of connections bounded. A member whose connection was closed by agreement is *idle*: it counts as
-//! reachable until an attempt to connect fails.
+//! reachable until an attempt to connect fails. An unreachable member is *lost*.
+//!
+//! To *probe* an idle member is to connect to it, to check that it is still there. Other parts of the node can *watch*
+//! a member to have it probed at an interval.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -15,14 +18,14 @@ use crate::member::{Contact, DIRECTORIES};
 use crate::parting;
 use crate::transport::multiaddr;
 
-/// How long a connection stays after it last carried HTTP. An exchange of pieces may pause that long.
+/// How long a connection stays open after it last carried HTTP. The transfer of a blob in pieces may pause that long.
 const ROUTE_UNUSED: Duration = Duration::from_secs(60);
 
-/// The number of watched members that are probed in one tick.
+/// The maximum number of members that are probed in one tick of the actor.
 const PROBED_AT_ONCE: usize = 8;
 
-/// The number of ticks between two probes of the idle member that was seen longest ago. These probes keep the table
-/// current.
+/// The number of ticks between two probes of the idle member that was seen longest ago. These probes keep the member
+/// table current.
 const TICKS_PER_PROBE: u32 = 30;
 
 /// Callers that wait for a member to connect and describe itself.
@@ -35,7 +38,8 @@ pub(super) struct Reaching {
 }
 
 impl Actor {
-    /// Connects to a member. `done` is dropped when it has described itself or cannot be reached.
+    /// Connects to a member. `done` is dropped when the member has sent its description (libp2p Identify) or cannot be
+    /// reached.
     pub(super) fn reach(&mut self, contact: &Contact, done: oneshot::Sender<()>) {
         if self.shared.members().get(&contact.node).is_some_and(|member| member.is_ready()) {
             return;
@@ -92,7 +96,7 @@ impl Actor {
             self.reach(&contact, done);
             let clock = self.runtime.clock.clone();
             self.runtime.spawn("probe of a member", async move {
-                // Hold the receiver until the timeout: the member counts as lost once nobody waits for it.
+                // Hold the receiver until the timeout, because an attempt counts as failed once nobody waits for it.
                 let _ = dockless_runtime::timeout(&*clock, crate::shared::PARTED_WITHIN, reached).await;
             });
         }
@@ -109,7 +113,8 @@ impl Actor {
         let closable = closable.map(|node| (usage.used.get(&node).copied().unwrap_or_default(), node));
         let count = self.links.len().saturating_sub(self.parting.len());
         for node in table::surplus_links(count, closable.collect(), now) {
-            // Mark the connection as used, so that other members are asked first next time if this one refuses.
+            // Mark the connection as used, so that other members are asked first next time, in case this member
+            // refuses.
             usage.used.insert(node, now);
             let clock = self.runtime.clock.clone();
             let streams = self.streams.clone();
@@ -127,7 +132,8 @@ impl Actor {
         }
     }
 
-    /// The members whose connections must stay: neighbours, and those that relay, are relayed or carry HTTP.
+    /// The members whose connections must stay open: the closest storage members in the key space, the members involved
+    /// in relaying, and those whose connections recently carried HTTP.
     fn needed_members(&self, now: Duration) -> HashSet<NodeId> {
         let relayed = self.relays.values().chain(&self.reservations);
         let relayed = relayed.chain(self.circuits.iter().flatten());
@@ -144,7 +150,8 @@ impl Actor {
         needed
     }
 
-    /// The idle members to connect to now: those that are needed or due for a probe, and at times the oldest one.
+    /// The idle members to connect to now: those that are needed or due for a probe, and occasionally the one that was
+    /// seen longest ago.
     fn members_to_probe(&self, needed: &HashSet<NodeId>) -> Vec<Contact> {
         let now_ms = self.runtime.clock.unix_ms();
         let members = self.shared.members();

@@ -1,10 +1,12 @@
 //! The TLS handshake between a guest and a member, on the port that members use among themselves.
 //!
-//! The guest shows a certificate of the guests' authority. Every guest could make such a certificate for a server too,
-//! so the member must prove the key of the issuer instead.
+//! A guest is a node that uses a swarm without being a member. It shows a certificate that is derived from the secret
+//! that all guests share. Any guest could make such a certificate for a server too. So the member must instead prove
+//! that it has the private key of the *issuer*, an identity that all members derive from their own secret.
 //!
-//! A guest names its issuer in the handshake. If that issuer belongs to a replaced secret, the member proves the old
-//! key with a certificate of another name. This tells the guest that its token is no longer valid.
+//! A guest names its issuer in the handshake. If that issuer belongs to a replaced secret, the member authenticates
+//! with the old issuer's key, but its certificate has a special name. That name tells the guest that its token is no
+//! longer valid.
 
 use std::io;
 use std::net::IpAddr;
@@ -30,12 +32,13 @@ use crate::stream::PeerStream;
 /// HTTP/1.1 from a guest (ALPN).
 const PROTOCOL: &[u8] = b"dockless-guest/1";
 
-/// Names an issuer in a handshake (ALPN). No member selects it.
+/// The ALPN protocol name with which a guest names its issuer. A member reads this name, but never selects it.
 fn protocol_of(issuer: &NodeId) -> Vec<u8> {
     format!("dockless-issuer/{:.16}", issuer.to_string()).into_bytes()
 }
 
-/// Derives the secret of the certificates that tell guests with the secret `guests` that their token was replaced.
+/// Derives a secret from the guests' secret. A certificate made from it tells these guests that their token was
+/// replaced.
 fn replaced_notice_secret(guests: &Secret) -> Secret {
     Secret(guests.derive("replaced"))
 }
@@ -56,7 +59,8 @@ pub struct GuestStream {
 pub(crate) struct GuestAcceptor {
     server: Arc<ServerConfig>,
     issuer: NodeId,
-    /// The TLS configurations for guests of replaced secrets, each with the [`protocol_of`] its issuer.
+    /// The TLS configurations for guests of replaced secrets. Each is paired with the ALPN name of its issuer (see
+    /// [`protocol_of`]).
     replaced: Vec<(Vec<u8>, Arc<ServerConfig>)>,
 }
 
@@ -109,7 +113,7 @@ impl GuestAcceptor {
 }
 
 impl GuestToken {
-    /// The TLS configuration with which the guest with `key` connects to members, at any name or address.
+    /// The TLS configuration for a guest's connections to members, at any name or address. `key` is the guest's key.
     /// `is_replaced` is set once a member has proved that the token was replaced.
     ///
     /// # Errors

@@ -1,4 +1,6 @@
-//! A member's signed statement that one guest may receive one blob until some time.
+//! A member's signed statement that one guest may receive one blob until an expiry time.
+//!
+//! A guest is a node that uses a swarm without being a member. All members sign with the same key, that of the issuer.
 
 use std::fmt;
 use std::time::Duration;
@@ -37,7 +39,8 @@ impl Issuer {
 }
 
 impl Permit {
-    /// How long members let a permit last. It covers the start of a transfer, and the usual error of a laptop's clock.
+    /// The lifetime that members give a permit. It covers the start of a transfer, and the usual error of a laptop's
+    /// clock.
     pub const LIFETIME: Duration = Duration::from_secs(5 * 60);
 
     /// Reads what `Display` writes. Does not verify the signature.
