@@ -118,8 +118,8 @@ pub(crate) async fn spread_rotation(
 /// The file with a [`StoredGeneration`].
 pub(crate) const GENERATION_FILE: &str = "generation";
 
-/// The file that maps the ids of excluded machines to their [`LateExclusion`]. It is kept until the changes from these
-/// machines have been taken back.
+/// The file that maps the ids of excluded machines to their [`LateExclusion`]. It is emptied once the changes from
+/// these machines have been taken back.
 pub(crate) const LATE_FILE: &str = "late_exclusions";
 
 #[derive(Default, Serialize, Deserialize)]
