@@ -1,7 +1,7 @@
-//! Fetches content from other members: a [`manifest`], a [`blob`], a [`delta`], or [`ranges`] of a layer.
+//! Fetches content from other members of the swarm: a [`manifest`], a [`blob`], a [`delta`], or [`ranges`] of a layer.
 //!
-//! For a blob, [`holder`] chooses the member. If that member fails or is slow, the registry's fetcher asks for another
-//! sender.
+//! For a blob, the [`holder`] module chooses the member that sends it. If that member fails or is slow, the registry's
+//! fetcher asks for another sender.
 
 mod blob;
 mod delta;
@@ -30,12 +30,18 @@ use crate::names::NameResolver;
 pub(crate) struct Downloader {
     peers: Arc<Peers>,
     locator: Arc<Locator>,
+    /// Looks up tags and digests on other members.
     names: Arc<NameResolver>,
+    /// Recognises the copies that release 0.3.0 wrongly stored under short repository names.
     leftovers: Arc<Leftovers>,
+    /// The downloads in which many members exchange pieces of a blob.
     pieces: Arc<Pieces>,
+    /// The members that may have sent wrong bytes.
     suspects: Suspects,
+    /// The members to ask for a byte range or the index of a layer.
     part_holders: PartHolders,
     delta_trees: DeltaTrees,
+    /// The progress of the downloads that come from a single member.
     pub(crate) direct: DirectDownloads,
 }
 
@@ -61,7 +67,7 @@ impl Downloader {
         })
     }
 
-    /// Whether an upstream registry has the content as well, so that unresponsive members are not waited for.
+    /// Whether an upstream registry has the content as well. If so, this node does not wait for unresponsive members.
     fn is_hurried(&self, repository: &RepositoryName) -> bool {
         self.peers.registry.has_working_upstream(repository)
     }
@@ -77,7 +83,8 @@ impl Downloader {
         self.peers.unless_silent(&member.node, Asked::Content, patience, Box::pin(request)).await
     }
 
-    /// Begins a search for content. During a push, any member may have received its layers.
+    /// Begins a search for the members that have some content. `is_expected` says that the content should exist. That
+    /// is also assumed during a push, because any member may have received the pushed layers.
     fn search_members<'a>(&'a self, repository: &'a RepositoryName, is_expected: bool) -> Search<'a> {
         self.locator.search(repository, is_expected || self.names.is_pushing(repository))
     }

@@ -1,4 +1,7 @@
 //! Errors of replication, of joining and leaving a swarm, and of merging accounts.
+//!
+//! The *ledger* is a node's metadata store. A *spread* repository is so large that its blobs are divided among several
+//! members.
 
 use std::io;
 
@@ -29,13 +32,13 @@ pub(crate) enum ReplicationError {
     FutureChange,
     #[error("it has not confirmed {0}")]
     Unconfirmed(Digest),
-    /// The problem that the member reported in its receipt.
+    /// The problem that the member reported in its response.
     #[error("{0}")]
     Reported(String),
 }
 
 impl ReplicationError {
-    /// Whether the member takes no replica of the repository, however long it is tried.
+    /// Whether the member refuses to store a replica of the repository, so that retrying does not help.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(
             self,
@@ -63,7 +66,7 @@ pub enum HandOverError {
     Unconfirmed {
         /// The number of these repositories.
         count: usize,
-        /// The names of the first ones.
+        /// The names of the first few repositories.
         examples: Vec<String>,
         /// Why replicating the first one failed.
         problem: String,
@@ -117,6 +120,7 @@ pub enum SwarmError {
     Merge(#[from] MergeError),
 }
 
+/// A hint on how to fix the error, to append to its message; empty if there is none.
 fn fix_of(error: &StartError) -> &'static str {
     if matches!(error, StartError::Listen { .. }) { "; `swarm.listen` names another address" } else { "" }
 }
@@ -124,7 +128,7 @@ fn fix_of(error: &StartError) -> &'static str {
 /// Why accounts were not merged.
 #[derive(Debug, thiserror::Error)]
 pub enum MergeError {
-    /// The node is an agent.
+    /// The node is an agent, a kind of node that has no accounts of its own.
     #[error("agents have no accounts of their own, so a swarm of agents shares none")]
     Agent,
     /// No member with the shared accounts answers, so the conflicts cannot be determined.
@@ -135,12 +139,12 @@ pub enum MergeError {
     /// The accounts of a node cannot be read.
     #[error("the accounts of {0} cannot be merged: {1}")]
     Unreadable(String, #[source] dockless_registry::access::RowError),
-    /// The confirmed plan is not the present one.
+    /// The merge plan has changed since the user confirmed it.
     #[error(
         "members, accounts or conflicts have changed since they were shown, so nothing was merged: run the command again"
     )]
     Outdated,
-    /// The name has no conflict.
+    /// There is no conflict to resolve for this account name.
     #[error("no account has lost the name `{0}`: `dockless swarm status` lists the conflicts")]
     NoConflict(String),
 }

@@ -1,5 +1,9 @@
-//! Heartbeats between members. They spread which members have left, compare the shared accounts, and reveal machines
-//! that were cloned with their key.
+//! Heartbeats between members. They spread the news of members that have left, compare the shared accounts, and reveal
+//! machines that were cloned with their key.
+//!
+//! An *instance* is one process of a node, identified by a random number that the node chooses at each start. To detect
+//! clones, the receiver numbers the heartbeats that arrive with one key, and each sender echoes the last number that it
+//! got. If the numbers of two instances overlap, both instances ran at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,14 +29,14 @@ pub(crate) const HEARTBEAT_EVERY: Duration = Duration::from_secs(3);
 /// so it chooses the same witnesses.
 const WITNESSES: usize = 2;
 
-/// The number of members that get each heartbeat because they are silent or of unknown status. It is small, because
-/// all members of an overloaded swarm look like that.
+/// The number of members that get each heartbeat because they are silent or of unknown status. It is small, because in
+/// an overloaded swarm all members seem silent or of unknown status.
 const UNCERTAIN_MAX: usize = 3;
 
 /// The number of senders that are remembered.
 const REMEMBERED_MAX: usize = 1_000;
 
-/// The number of starts of one member that a witness compares.
+/// The maximum number of instances of one member that a witness compares.
 const INSTANCES_MAX: usize = 16;
 
 /// Sends and answers heartbeats.
@@ -40,7 +44,7 @@ pub(crate) struct Heartbeats {
     peers: Arc<Peers>,
     accounts: Arc<SharedAccounts>,
     witnessed: Lru<NodeId, Arc<Mutex<Witness>>>,
-    /// The last sequence number from each member, by its instance.
+    /// The last sequence number that each member returned, keyed by the member's instance id.
     echoes: Lru<u64, u64>,
 }
 
@@ -60,12 +64,14 @@ struct Instance {
 
 impl Witness {
     /// Records a heartbeat. Returns whether its sender ran at the same time as an earlier process with the same key.
+    ///
     /// Only echoed numbers count, so that a delayed heartbeat from before a restart proves nothing.
     fn is_clone(&mut self, id: u64, echo: u64) -> bool {
         self.sequence += 1;
         let Some(at) = self.instances.iter().position(|instance| instance.id == id) else {
             if self.instances.len() == INSTANCES_MAX {
-                // Keep the earliest instances, so that any number of clones cannot displace each other for ever.
+                // Keep the earliest instances, because otherwise a large number of clones could keep evicting each
+                // other and never be detected.
                 self.instances.remove(INSTANCES_MAX / 2);
             }
             self.instances.push(Instance { id, first: self.sequence, echoed: 0 });
@@ -82,7 +88,7 @@ impl Heartbeats {
         Self { peers, accounts, witnessed: Lru::new(REMEMBERED_MAX), echoes: Lru::new(REMEMBERED_MAX) }
     }
 
-    /// Tells the connected members that this node leaves. The others learn it from them.
+    /// Tells the connected members that this node leaves. They pass the news on to the other members.
     pub(crate) async fn announce_departure(&self) {
         let members = self.heartbeat_receivers();
         join_all(
@@ -93,7 +99,7 @@ impl Heartbeats {
         .await;
     }
 
-    /// Tells the connected members who has left, so that it does not depend on this node's next heartbeats.
+    /// Tells the connected members who has left, so that the news does not depend on this node's next heartbeats.
     pub(crate) async fn spread_departures(&self) {
         let members = self.heartbeat_receivers();
         let departed = self.peers.departures.departed();
@@ -112,11 +118,13 @@ impl Heartbeats {
         let status = self.peers.own_status(self.peers.discovery.member(node).as_ref());
         let witness = self.witnessed.get_or_insert_with(node, 0, Arc::default);
         let mut witness = witness.lock();
+        // A heartbeat with this node's own id comes from a clone, unless this very process sent it.
         let is_clone = if *node == self.peers.discovery.id() {
             heartbeat.instance != self.peers.discovery.instance()
         } else {
             witness.is_clone(heartbeat.instance, heartbeat.echo)
         };
+        // Compare the checksums of the shared accounts and settings, if both nodes have them.
         let differ = heartbeat.rows.zip(self.accounts.store.checksum()).map(|(theirs, own)| theirs != own);
         if let Some(differ) = differ {
             self.accounts.note_comparison(*node, differ);
@@ -138,8 +146,8 @@ impl Heartbeats {
         members
     }
 
-    /// Sends a heartbeat to the witnesses, to one more member in turn, and to those of unknown status. Returns whether
-    /// this node is a clone.
+    /// Sends a heartbeat to the witnesses, to one more member (round-robin), and to some members that are silent or of
+    /// unknown status. Returns whether this node is a clone.
     pub(crate) async fn heartbeat(&self, round: usize) -> bool {
         let members = self.heartbeat_receivers();
         let nodes = members.iter().map(|member| member.node);
@@ -181,6 +189,7 @@ impl Heartbeats {
     pub(crate) async fn call(&self, nodes: BTreeSet<NodeId>) -> BTreeMap<NodeId, bool> {
         let call = |member: Member| async move {
             if member.protocol > 0 && !compat::takes_heartbeats(&member) {
+                // The member's release knows no heartbeats. Count it as answering, with accounts that do not match.
                 return Some((member.node, false));
             }
             let reply = self.send(&member, true).await?;
@@ -208,8 +217,8 @@ impl Heartbeats {
         )
     }
 
-    /// Sends one heartbeat. With `is_direct`, or to a silent member, it gets a connection of its own instead of using
-    /// libp2p.
+    /// Sends one heartbeat. With `is_direct`, or to a silent member, the heartbeat uses a separate connection instead
+    /// of the shared libp2p connection.
     async fn send(&self, member: &Member, is_direct: bool) -> Option<HeartbeatReply> {
         let Peers { client, statuses, .. } = &*self.peers;
         let node = member.node;
@@ -223,7 +232,7 @@ impl Heartbeats {
         if let Err(PeerError::Timeout(_) | PeerError::Connect(_)) = answer {
             statuses.note_silence(node);
             client.close_idle(&node);
-            // The probe tells a busy line from a member that is down.
+            // Probe the member to find out whether it is down, or whether the network is only busy.
             self.peers.probe(&node);
             return None;
         }
@@ -246,8 +255,8 @@ impl Heartbeats {
     }
 }
 
-/// Disconnects from a member unless its description changes soon. The description that was read last may be that of its
-/// previous process.
+/// Disconnects from a member unless it soon describes itself with a new instance id. The known id, `instance`, may
+/// belong to the member's previous process; 0 means unknown.
 async fn renew_if_stale(peers: Arc<Peers>, node: NodeId, instance: u64) {
     peers.runtime.clock.sleep(HEARTBEAT_EVERY).await;
     if instance != 0 && peers.member(&node).instance == instance {

@@ -16,7 +16,8 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// How often the node checks whether a connected member lacks its offers. Otherwise nothing is sent.
+/// How often the node checks whether a connected member lacks this node's current offers. Nothing is sent to members
+/// that have them.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// The timeout of an exchange of offers.
@@ -25,10 +26,10 @@ const EXCHANGE_MAX: Duration = Duration::from_secs(3);
 /// The number of members with which offers are exchanged at the same time.
 const EXCHANGED_AT_ONCE: usize = 16;
 
-/// The maximum size of a member's offers, enough for some hundred webhooks, scans and sync rules.
+/// The maximum size of a member's offers, enough for a few hundred webhooks, scans and sync rules.
 const OFFERS_BYTES_MAX: usize = 256 << 10;
 
-/// How long a node that has started needs to meet the members that it remembers.
+/// How long a node needs after its start to connect to the members that it remembers.
 const MET_WITHIN: Duration = Duration::from_secs(3);
 
 /// The body of `POST /peer/v1/jobs`, and of its response.
@@ -42,9 +43,12 @@ struct Announcement {
 #[derive(Default)]
 struct Known {
     offers: Option<Arc<Offers>>,
-    /// The session and instance of the member, and the version of this node's announcement, at the last exchange.
+    /// The state at the last successful exchange: the start of the member's session, the id of its process, and the
+    /// version of this node's announcement.
+    ///
+    /// If any of them changes, the offers are exchanged again.
     exchanged: Option<(u64, u64, u64)>,
-    /// Whether an exchange has ended, also by an error.
+    /// Whether an exchange has ended, successfully or not.
     was_asked: bool,
 }
 
@@ -83,11 +87,12 @@ impl JobOffers {
     /// Sends the offers of this node to each member that connects, and to all when they change.
     async fn keep_announcing(self: Arc<Self>) {
         let mut announced = Announcement::default();
+        // The version stays 0 until this node first offers a job.
         let mut version = 0;
         loop {
             let mut changes = self.peers.discovery.changes();
             let current = self.announcement();
-            // A node that has never offered a job only answers.
+            // A node that has never offered a job announces nothing, and only answers the announcements of others.
             if current != announced && (version > 0 || !current.offers.is_empty()) {
                 announced = current;
                 version += 1;
@@ -108,7 +113,7 @@ impl JobOffers {
             futures_util::stream::iter(exchanges).buffer_unordered(EXCHANGED_AT_ONCE).count().await;
             let clock = &self.peers.runtime.clock;
             clock.sleep(CHECK_EVERY / 5).await;
-            // A change or the time limit both start the next round.
+            // Start the next round when the membership changes or the timeout expires.
             let _ = timeout(&**clock, CHECK_EVERY, changes.changed()).await;
         }
     }
@@ -121,7 +126,7 @@ impl JobOffers {
         };
         match &answer {
             Ok(Some((_, body))) => self.note_offers(member.node, body),
-            // An earlier release, or one of the two does not trust the other.
+            // Record no offers: the member runs an earlier release, or one of the two nodes does not trust the other.
             Ok(None) => self.note_offers(member.node, b"{}"),
             Err(error) => {
                 tracing::debug!(node = ?member.node, %error, "exchanging offers of jobs failed; retrying")
@@ -145,13 +150,15 @@ impl JobOffers {
         known.was_asked = true;
     }
 
-    /// Handles `POST` of `/peer/v1/jobs`, `job` and `query`. `readable` is the repository of a `job`.
+    /// Handles `POST` to `/peer/v1/jobs`, `/peer/v1/job` and `/peer/v1/query`. `readable` is the repository that a job
+    /// is about, if the member may read it.
     pub(crate) async fn answer(
         &self,
         member: Option<&Member>,
         readable: Option<RepositoryName>,
         request: &Request,
     ) -> Response {
+        // The protocol version is 0 until the member has described itself.
         let Some(member) = member.filter(|member| member.protocol > 0) else {
             return Response::refusal(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -185,6 +192,8 @@ impl JobOffers {
         }
     }
 
+    /// Describes this node and the other members as workers. The list is settled once this node has had time to
+    /// connect, and is not waiting for a first exchange of offers.
     pub(crate) fn workers(&self) -> Workers {
         let rank = |is_cache| if is_cache { Rank::Cache } else { Rank::Storage };
         let shares_state = self.peers.sharing.shares_accounts;
@@ -212,7 +221,8 @@ impl JobOffers {
             if has_offers && is_connected && !is_silent && !was_asked {
                 is_settled = false;
             }
-            // A member with offers announces them when it connects.
+            // Assume that a reachable member without an announcement offers nothing, because members announce their
+            // offers when they connect.
             let no_offers = || (is_reachable && has_met_all).then(Arc::default);
             others.push(Worker {
                 id: node.to_string(),

@@ -1,5 +1,8 @@
 //! Prepares a node that enters a different swarm than at its last start, and keeps the node out of a swarm that it has
 //! left.
+//!
+//! The *ledger* is the node's metadata store. A *token* contains the secret of a swarm, and its *fingerprint*
+//! identifies the swarm without revealing that secret.
 
 mod withdrawal;
 
@@ -16,7 +19,8 @@ use crate::Token;
 use crate::error::SwarmError;
 use crate::safety::share::Share;
 
-/// A file of this name in the directory of the swarm makes a restored node start outside the swarm of its original.
+/// The name of a marker file in the swarm's state directory. If the file exists, a node that was restored from a backup
+/// does not rejoin the swarm of the backed-up node.
 pub const DETACH_FILE: &str = "detach";
 
 /// The history of a node's membership, in its current swarm and in earlier ones.
@@ -28,7 +32,7 @@ pub(crate) struct Joining {
     pub(crate) join: Arc<JoinState>,
     /// The fingerprint of the token in the configuration.
     configured: Mutex<Option<String>>,
-    /// What a new member knows about its share of the replicas.
+    /// Whether this node, as a new member, has received its share of the replicas.
     pub(crate) share: Mutex<Share>,
 }
 
@@ -44,7 +48,7 @@ impl Joining {
         Self { runtime, settings, state, accounts, join, configured: Mutex::default(), share }
     }
 
-    /// Prepares the ledger, unless it has the changes of this swarm already.
+    /// Prepares the ledger for the swarm of `token`, unless the node is already a member of that swarm.
     pub(crate) async fn prepare(
         &self,
         token: &Token,
@@ -67,14 +71,16 @@ impl Joining {
                 let _ = self.join.save().await;
             }
         } else {
-            // An earlier attempt may have prepared the ledger for this swarm, and reached nobody.
+            // Decide whether the node returns to its earlier swarm. The same secret is not proof enough: an earlier
+            // attempt to join may have prepared the ledger and then reached no member.
             let is_return = is_same_swarm && (before.is_return || before.uncompared == Uncompared::Nothing);
             if is_member {
                 self.note_former_members(remembered);
             }
             JoinPreparation { registry, is_return }.run().await?;
             let JoinRecord { left_ms, former_members, ignored_token, .. } = self.join.record().clone();
-            // The configured token must not take the node back from this swarm to the one that it has left.
+            // Keep ignoring the configured token of a swarm that the node has left, unless the node is now rejoining
+            // that very swarm.
             let ignored_token = ignored_token.filter(|ignored| *ignored != secret);
             let is_joiner = !is_founder;
             let has_images = !registry.stored().view()?.repositories(None, 1)?.is_empty();
@@ -96,7 +102,8 @@ impl Joining {
         Ok(())
     }
 
-    /// After a join or a restart, lists the repositories that this node brought into the swarm and has yet to compare.
+    /// After a join or a restart, lists the repositories that this node brought into the swarm and has yet to compare
+    /// with the swarm's repositories.
     pub(crate) fn list_brought(&self, sharing: &dockless_peers::Sharing) -> Result<(), SwarmError> {
         if self.join.brought().is_empty() {
             let uncompared = self.join.record().uncompared.clone();
@@ -105,22 +112,26 @@ impl Joining {
                 Uncompared::All => sharing.pushed_here()?,
                 Uncompared::Only(names) => names,
             };
+            // `false` means that no member has been asked about the repository yet.
             self.join.brought().extend(names.into_iter().map(|name| (name, false)));
         }
         Ok(())
     }
 
-    /// Whether `token` belongs to the swarm whose secret, current or since replaced, has the `recorded` fingerprint.
+    /// Whether `token` belongs to the swarm that the ledger was prepared for. `recorded` is the fingerprint of that
+    /// swarm's secret, which may have been replaced since.
     async fn has_changes_of(
         &self,
         token: &Token,
         recorded: &str,
         is_member: bool,
     ) -> Result<bool, SwarmError> {
+        // Earlier releases recorded no fingerprint, so compare with the stored token.
         if recorded.is_empty() {
             let stored = self.state.token().await.ok().flatten();
             return Ok(is_member && stored.is_none_or(|stored| stored.secret == token.secret));
         }
+        // Passing 0 as the current time includes the replaced secrets that have expired.
         let replaced = self.state.former(0, token).await?.into_iter();
         let mut secrets = replaced.map(|former| former.secret).chain([token.secret.clone()]);
         Ok(secrets.any(|secret| fingerprint(&Token::new(secret, Vec::new())) == recorded))
@@ -145,7 +156,8 @@ impl Joining {
         Ok(())
     }
 
-    /// The configured token, unless the node has left its swarm, or was restored outside of it.
+    /// Returns the configured `token`. Returns `None` if the node has left the swarm of that token, or was detached
+    /// from the swarm after a restore.
     pub(crate) async fn unless_left(
         &self,
         registry: Option<&InternalRegistry>,
@@ -172,7 +184,8 @@ impl Joining {
         Ok(token)
     }
 
-    /// Makes a restored member a single node with a key of its own. It can be repeated after an interruption.
+    /// Turns a restored member into a standalone node with a new key. This function can be repeated after an
+    /// interruption.
     async fn detach(
         &self,
         registry: Option<&InternalRegistry>,

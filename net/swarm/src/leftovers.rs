@@ -1,15 +1,15 @@
 //! Removes the copies that release 0.3.0 left under short names, and keeps members of that release from making more.
 //!
-//! Such a member answered a request for `you/app` with the content of `docker.io/you/app`, even if that was private. The
-//! asking member stored it under `you/app` without a tag, and replicated it.
+//! A member of that release answered a request for `you/app` with the content of `docker.io/you/app`, even if that
+//! content was private. The asking member stored it under `you/app` without a tag, and replicated it.
 //!
 //! A manifest of a repository is a *leftover* if all of this holds:
-//! - no push of it is known, no tag keeps it, and no engine offers the repository;
-//! - this node stored it as a member, when a push would have been recorded;
+//! - no push of it is known, no tag keeps it, and no member serves the repository from its container engine;
+//! - this node stored it after joining the swarm, so a push would have been recorded;
 //! - a member has the same manifest under the full name. That is the proof.
 //!
-//! Each node drops only its own copies, and records no deletion. So the member that received a push always keeps it, and
-//! a later push of the same manifest works. Without proof a copy stays, until it expires like any untagged image.
+//! Each node drops only its own copies, and records no deletion. So the member that received a push always keeps it,
+//! and a later push of the same manifest works. Without proof a copy stays, until it expires like any untagged image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,15 +26,16 @@ use futures_util::future::join_all;
 
 use crate::names::NameResolver;
 
-/// A parameter with which release 0.3.0 takes a name literally: it resolves none for a registry that is not a host
-/// name.
+/// A query parameter that makes release 0.3.0 take a repository name literally. That release does not expand short
+/// names if `ns` is not a host name.
 const LITERALLY: &str = "ns=literal";
 
 /// How often the node looks for members that have connected, each of which may have a proof.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// The shortest and the longest time between two searches of the ledger.
+/// The minimum time between two searches of the ledger, this node's metadata store.
 const SEARCHED_EVERY_MIN: Duration = Duration::from_secs(60);
+/// The maximum time between two searches of the ledger.
 const SEARCHED_EVERY_MAX: Duration = Duration::from_secs(3600);
 
 /// The time limit for a proof. A pull may wait for it.
@@ -74,8 +75,8 @@ impl Leftovers {
             return path.to_owned();
         }
         let Some(full) = full_name(repository) else { return path.to_owned() };
-        // Omit the parameter for a holder: it would hide the images of the member's engines, and a short name that the
-        // member holds means its own repository.
+        // Omit the parameter if the member has a repository with this short name. The member does not expand the name
+        // then, and the parameter would hide the images of its container engines.
         if !full.explicit && self.locator.is_holder(&member.node, repository) {
             return path.to_owned();
         }
@@ -104,8 +105,8 @@ impl Leftovers {
         Ok(!self.confirm(repository, digests).await?.is_empty())
     }
 
-    /// Handles `GET /peer/v1/leftovers`. The answer tells nothing of a private repository but digests that the member
-    /// has already.
+    /// Handles `GET /peer/v1/leftovers`. The answer reveals nothing about a private repository except digests that the
+    /// asking member already has.
     pub(crate) fn on_request(&self, request: &Request) -> Result<Response, Error> {
         let repository = request.repository().ok_or(Error::NameUnknown)?;
         let asked = request.query.iter().filter(|(key, _)| key == "digest").take(BATCH);
@@ -144,7 +145,8 @@ impl Leftovers {
     }
 
     async fn find_suspects(&self) -> Result<Suspects, Error> {
-        // Pushes from before this node met another member may have no record.
+        // Consider only manifests stored since this node first met another member, because earlier pushes may have no
+        // record.
         let met_ms = self.peers.discovery.select(|member| Some(member.met_ms)).into_iter().min();
         let Some(member_since_ms) = met_ms else { return Ok(Suspects::new()) };
         let job = self.peers.runtime.job("searching for copies under short names");
@@ -171,7 +173,7 @@ impl Leftovers {
         if proven.is_empty() {
             return Ok(());
         }
-        // The platforms of an index may no longer be listed as untagged.
+        // Add the platform manifests of each index, because they might be missing from the list of untagged manifests.
         let mut images = BTreeSet::new();
         let view = self.view()?;
         for root in &proven {
@@ -222,7 +224,7 @@ impl Leftovers {
         Ok(self.peers.client.json(&member.node, &path, ANSWER_MAX).await?.unwrap_or_default())
     }
 
-    /// Returns the `proven` manifests of which the other members know no push either.
+    /// Returns the `proven` manifests for which no other member knows of a push either.
     async fn confirm(
         &self,
         repository: &RepositoryName,
@@ -237,7 +239,7 @@ impl Leftovers {
         }
         self.names.refresh(repository, None).await;
         for digest in proven {
-            // Ask for each digest: the list of all names omits pushes of manifests.
+            // Ask for each digest: a lookup of the whole repository omits pushes of manifests.
             self.names.refresh(repository, Some(&[Reference::Digest(digest.clone())])).await;
             if !is_pushed(&self.view()?, repository, digest)? {
                 self.proven.insert((repository.clone(), digest.clone()), ());
@@ -252,7 +254,7 @@ impl Leftovers {
     }
 }
 
-/// The repository from which release 0.3.0 answered a request for this one.
+/// The repository from which release 0.3.0 answered a request for `repository`.
 fn full_name(repository: &RepositoryName) -> Option<UpstreamName> {
     public_name::imported(&RequestContext::anonymous(repository))
 }

@@ -1,27 +1,27 @@
 //! Swarms: equal nodes that serve each other's images.
 //!
-//! A [`Swarm`] manages the membership of a node. It provides the registry with content of other members
-//! ([`SwarmSource`]) and with their changes of tags ([`Names`](dockless_registry::Names)), handles requests of other
-//! members, and ensures that each repository has enough replicas. Nothing is trusted: content is verified by its
+//! A [`Swarm`] manages the membership of a node. It gives the registry access to the content of other members
+//! ([`SwarmSource`]) and to their tag changes ([`Names`](dockless_registry::Names)). It also handles the requests of
+//! other members, and ensures that each repository has enough replicas. Nothing is trusted: content is verified by its
 //! digest, and changes of tags by the signature of the node that made them.
 //!
 //! A node's *ledger* is its metadata store. *Names* are the tags and digests of a repository, and its *replica holders*
 //! are the members chosen to store it.
 //!
-//! Each part uses only those in the rows below it, and the crates `dockless-exchange`, `dockless-accounts` and
-//! `dockless-peers`:
+//! Each module in the table uses only the modules in the rows below it, and the crates `dockless-exchange`,
+//! `dockless-accounts` and `dockless-peers`:
 //!
 //! | modules | purpose |
 //! |---|---|
-//! | `swarm`, `source` | joining and leaving; the interfaces for the registry, members and the owner |
+//! | `swarm`, `source` | joining and leaving; the interfaces for the registry, members and the node's owner |
 //! | `rotator`, `merge`, `account_upkeep` | new secrets and shared accounts, for which the node may reconnect |
 //! | `connection`, `joining` | connects the node, and runs the parts below |
-//! | `safety` | whether everything is copied, and whether a new member has its share |
-//! | `downloader`, `builds` | content from other members, and the latest image of their engines under a tag |
+//! | `safety` | whether everything is replicated, and whether a new member has its share of the replicas |
+//! | `downloader`, `builds` | content from other members, and the newest image for a tag in their container engines |
 //! | `replication` | replicas on other members and on this node |
-//! | `leftovers` | copies that release 0.3.0 left under short names |
+//! | `leftovers` | copies that release 0.3.0 wrongly stored under short repository names |
 //! | `names` | current tags and manifests, and whether content is absent |
-//! | `heartbeats`, `rotation` | which members are alive, and which secret counts |
+//! | `heartbeats`, `rotation` | which members are alive, and which swarm secret is valid |
 
 mod account_upkeep;
 mod builds;

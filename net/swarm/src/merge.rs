@@ -1,4 +1,7 @@
 //! `dockless swarm merge` and `resolve`: members with separate accounts begin to share them.
+//!
+//! Accounts and settings are stored as rows of a table. A *sharer* is a member that already uses the swarm's shared
+//! table. An *offer* is the separate state of a node that permits the merge.
 
 pub(crate) mod effects;
 
@@ -19,8 +22,9 @@ use crate::connection::Connection;
 use crate::error::{MergeError, SwarmError};
 use crate::merge::effects::Forecast;
 
-/// The time limits for a member to describe its accounts, and to merge them.
+/// The time limit for a member to describe its accounts.
 const DESCRIBED_WITHIN: Duration = Duration::from_secs(10);
+/// The time limit for a member to merge its accounts.
 const MERGED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The number of members that are asked at the same time.
@@ -43,6 +47,7 @@ enum Standpoint {
 struct Survey {
     sharers: Vec<NodeId>,
     offers: Vec<(NodeId, OwnState)>,
+    /// For each member that takes no part, its name and the reason.
     left_out: Vec<String>,
 }
 
@@ -53,8 +58,8 @@ pub(crate) struct Merges {
 }
 
 impl Merges {
-    /// Plans the merge of the accounts of this node and of the members that permit it. Carries it out if `confirmed` is
-    /// the id of that plan.
+    /// Plans the merge of the accounts of this node and of the members that permit it. Carries out the merge if
+    /// `confirmed` is the id of that plan.
     pub(crate) async fn merge_accounts(&self, confirmed: Option<&str>) -> Result<MergePlan, SwarmError> {
         if self.connection.settings.is_agent {
             return Err(MergeError::Agent.into());
@@ -63,6 +68,7 @@ impl Merges {
         let exchange = self.connection.accounts.exchange().ok_or(SwarmError::Alone)?;
         let Survey { sharers, mut offers, left_out } = survey(&exchange).await;
         let own_id = exchange.peers.discovery.id();
+        // Get the shared table. If this node does not have it, this node's own accounts become the first offer.
         let (sharer, shared) = match store.read(Table::clone).await {
             Some(table) => (Some(own_id), table),
             None => {
@@ -126,10 +132,12 @@ impl Merges {
         Ok(MergePlan { merged: true, ..plan })
     }
 
+    /// Merges this node's accounts into the shared `table`. `expected` is the checksum that they had in the plan.
     async fn begin_sharing(&self, table: Table, expected: String) -> Result<(), SwarmError> {
         let _changing = self.connection.changing.lock().await;
         let swarm = fingerprint(&self.connection.running().ok_or(SwarmError::Alone)?.token);
         let is_expected = move |own: &OwnState| checksum(&part_for_plan(own.clone()).rows) == expected;
+        // Make requests wait until this node has caught up with the other sharers.
         self.connection.accounts.freshness.doubt();
         self.connection.accounts.store.begin(table, swarm, is_expected).await?;
         self.connection.accounts.set_unconfirmed(false);
@@ -137,8 +145,8 @@ impl Merges {
         Ok(())
     }
 
-    /// Removes the accounts that lost these names in a conflict, and gives their repositories to the accounts that kept
-    /// the names.
+    /// Resolves the conflicts in which two accounts had one of these `names`. Removes the account that lost the name,
+    /// and gives its repositories to the account that kept the name.
     pub(crate) async fn resolve_conflicts(&self, names: Vec<String>) -> Result<(), SwarmError> {
         self.connection.running().ok_or(SwarmError::Alone)?;
         let conflicts = self.connection.accounts.store.conflicts();
@@ -174,8 +182,8 @@ impl Merges {
         })
     }
 
-    /// Decides whether other members may merge this node's accounts. Whoever has the token must not gain what this node
-    /// keeps from members.
+    /// Decides whether other members may merge this node's accounts. Having the swarm's token must not give access to
+    /// data that this node hides from members.
     fn standpoint(&self) -> Result<Standpoint, SwarmError> {
         let store = &self.connection.accounts.store;
         let has_nothing_private = !self.connection.access.required() && !store.has_own_state()?;
@@ -188,6 +196,7 @@ impl Merges {
         })
     }
 
+    /// Tells another member which effects a planned merge would have on this node.
     async fn outlook_for(&self, exchange: &Exchange, body: &[u8]) -> Result<Response, SwarmError> {
         let (Standpoint::Shares | Standpoint::Offers(_), Ok(question)) =
             (self.standpoint()?, serde_json::from_slice(body))
@@ -199,6 +208,7 @@ impl Merges {
             .map_or_else(Response::unknown, |outlook| Response::json(&outlook)))
     }
 
+    /// Merges this node's accounts at the request of `node`, and sends the result to `node`.
     async fn merge_for(
         &self,
         exchange: &Exchange,
@@ -235,6 +245,7 @@ async fn survey(exchange: &Exchange) -> Survey {
                 continue;
             }
             Ok(Standpoint::Shares) => {
+                // Sharers that have answered go first, because the table is requested in this order.
                 survey.sharers.insert(0, member.node);
                 continue;
             }
@@ -253,7 +264,7 @@ async fn survey(exchange: &Exchange) -> Survey {
     survey
 }
 
-/// The records that the swarm shares already, and the member that has sent them.
+/// The records that the swarm shares already, and the member that has sent them. Without sharers, the table is empty.
 async fn shared_table(
     exchange: &Exchange,
     sharers: &[NodeId],

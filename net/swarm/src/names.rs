@@ -1,11 +1,19 @@
 //! Keeps this node's names (the tags and manifest digests of its repositories) current with those of the other members.
 //!
-//! A read or a change begins with a lookup, whose changes are merged into the ledger, unless a [`recent`] result or one
-//! of the [`leases`] still holds. [`serve`] answers the lookups of others, and [`absence`] decides between 404 and 503.
-//! A pull by digest asks nobody, so [`deletions`] are announced. [`links`] finds blobs that no manifest references yet.
-//! [`long_lists`] are read by jobs, and [`completeness`] decides whether a list may be served. [`inventory`] finds what
-//! is left of a repository that is being deleted. [`absent_holders`] are tried before a tag is answered without them,
-//! and a holder that alone has the newest image of a tag is [`awaited`].
+//! A read or a change begins with a *lookup*: this node asks other members for their changes, and merges these into its
+//! *ledger* (metadata store). The *replica holders* are the members chosen to store a repository. A *writer* is a
+//! member that is changing names. A *lease* lets this node answer for a tag without a lookup for a while.
+//!
+//! - [`recent`] and [`leases`] keep the results that make a lookup unnecessary.
+//! - [`serve`] answers the lookups of other members.
+//! - [`absence`] decides between 404 and 503.
+//! - [`deletions`] announces deleted digests, because a pull by digest makes no lookup.
+//! - [`links`] finds blobs that no manifest references yet.
+//! - [`long_lists`] reads long lists of names in the background.
+//! - [`completeness`] decides whether a list may be served.
+//! - [`inventory`] finds what is left of a repository that is being deleted.
+//! - [`absent_holders`] tries to reach missing replica holders before a tag is answered without them.
+//! - [`awaited`] finds tags whose newest image is only on a member that does not answer.
 
 mod absence;
 mod absent_holders;
@@ -55,7 +63,7 @@ struct NameLookup {
     found: Findings,
     /// Members that have more names than they have sent.
     unfinished: Vec<Member>,
-    /// Why the members' changes were not merged, and the time of the newest change.
+    /// Why the members' changes were not merged, and the time of the newest change in milliseconds since 1970.
     unmerged: Option<(Error, u64)>,
 }
 
@@ -84,6 +92,7 @@ pub(crate) struct NameResolver {
     leases: Leases,
     evidence: Evidence,
     announcements: Announcements,
+    /// The members for which this node has recently waited in vain.
     given_up: GivenUp,
     /// When the referrers of a manifest were last gathered from all their holders.
     referrers_listed: Lru<(RepositoryName, Digest), Duration>,
@@ -129,8 +138,8 @@ impl NameResolver {
             self.update_announcement(repository, tag, &answers.found);
         }
         if names.is_none() {
-            // The lookup waits for all late members only if there is no replication, so only then do they count as
-            // failed.
+            // Late members count as failed only without replication, because only then does the lookup wait for all of
+            // them.
             let needs_all = self.peers.sharing.settings.copies == 1;
             let failed = if needs_all { answers.found.silent.clone() } else { BTreeSet::new() };
             if let Some(gap) = self.gap_in(repository, &answers, &failed) {
@@ -165,23 +174,25 @@ impl NameResolver {
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
         self.peers.check_clock(&answers.clocks)?;
         match answers.unmerged {
-            // Fail: the change would get an earlier stamp than the unmerged change that it must replace.
+            // Fail, because the new change would get an earlier timestamp than the unmerged change that it must
+            // replace.
             Some((error, newest_ms)) if newest_ms >= self.peers.runtime.clock.unix_ms() => Err(error.into()),
             _ => Ok(()),
         }
     }
 
-    /// Whether a manifest is being pushed to this node, whose layers may have been uploaded to any member.
+    /// Whether a manifest is being pushed to this node. The manifest's layers may have been uploaded to any member.
     pub(crate) fn is_pushing(&self, repository: &RepositoryName) -> bool {
         self.asked.is_pushing(repository, self.peers.runtime.clock.monotonic())
     }
 
-    /// Merges the changes that other members know of some names, or all names, of a repository.
+    /// Looks up some or all names of a repository, and merges the changes that other members report.
     async fn look_up_names(&self, subject: LookupRequest<'_>) -> NameLookup {
         self.look_up_since(LookupRequest { merged: Some(&*self.merged), ..subject }).await
     }
 
-    /// Like [`NameResolver::look_up_names`]. Without positions in `subject`, the members send everything once more.
+    /// Like [`NameResolver::look_up_names`]. If `subject.merged` is `None`, the members also send the changes that were
+    /// merged before.
     async fn look_up_since<'a>(&'a self, mut subject: LookupRequest<'a>) -> NameLookup {
         let mut may_repeat = true;
         loop {
@@ -196,6 +207,7 @@ impl NameResolver {
             match Box::pin(self.long_lists.read(subject.repository, members, subject.merged.is_none())).await
             {
                 Arrival::Complete => return lookup,
+                // A list was already being read before this lookup, and may lack the latest changes. Ask once more.
                 Arrival::Earlier if may_repeat => {
                     may_repeat = false;
                     subject.merged = Some(&*self.merged);
@@ -206,8 +218,10 @@ impl NameResolver {
     }
 
     /// Marks a lookup as partial, and reads the lists in the background, if all replica holders are connected but
-    /// silent. Their first page may have been too long for the link, and a node that has only pulled from a repository
-    /// knows few of its names.
+    /// silent.
+    ///
+    /// The holders' first page may have been too long for a slow network, and a node that has only pulled from a
+    /// repository knows few of its names.
     fn unless_holders_are_silent(&self, repository: &RepositoryName, lookup: NameLookup) -> NameLookup {
         let silent = self.silent_holders(&lookup, &BTreeSet::new());
         let mut holders = lookup.found.holders.iter().filter(|(_, claim)| **claim >= Claim::Replica);
@@ -275,6 +289,7 @@ impl NameResolver {
             holders_away: outcome.holders_away
                 || found.is_exhausted
                 || found.replica_holders_away >= self.peers.sharing.settings.copies,
+            // The size of the swarm matters only if too few members answered, in which case there is no horizon.
             swarm_size: if found.horizon.is_some() { 0 } else { outcome.swarm_size },
         };
         if purpose == Purpose::Read && !found.is_passed_on {
@@ -282,6 +297,7 @@ impl NameResolver {
         }
         let is_current = self.is_answered(&coverage) || self.peers.is_only_member();
         let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
+        // `is_passed_on` means that the result rests on another member's lease.
         let is_reusable = found.writers.is_empty() && !found.is_passed_on;
         NameLookup {
             freshness,
@@ -321,8 +337,9 @@ impl NameResolver {
             let connected =
                 self.peers.discovery.select(|member| member.is_reachable().then_some(member.node));
             let connected: BTreeSet<NodeId> = connected.into_iter().collect();
-            // If most connected members are new, this node was away. Otherwise, members report their changes
-            // themselves. Nodes that only pulled an image learn here that it was deleted.
+            // If most connected members are new, this node was away. It then looks up all its repositories, as it also
+            // does every `REFRESH_EVERY`. In between, members report their changes themselves. A node that only pulled
+            // an image learns of the image's deletion from these lookups.
             let now = clock.monotonic();
             let are_most_new = connected.difference(&connected_before).count() * 2 > connected.len();
             if are_most_new || now > refreshed_at + REFRESH_EVERY {
@@ -343,7 +360,8 @@ impl NameResolver {
         }
     }
 
-    /// Deletes the tags that a deleted manifest still has, once the replica holders and the authors of the tags have answered.
+    /// Deletes the tags that a deleted manifest still has, once the replica holders and the authors of the tags have
+    /// answered.
     async fn delete_dangling_tags(&self, repository: &RepositoryName, manifest: Digest) -> Result<(), Error> {
         let tags = self.peers.dangling_tags(&self.peers.registry.stored().view()?, repository, &manifest)?;
         let authors = BTreeSet::from_iter(tags.iter().map(|tag| tag.stamp.node));
@@ -371,7 +389,7 @@ impl NameResolver {
         self.peers.note_dangling(repository, [manifest].into())
     }
 
-    /// Asks what became of the names of this node that other members were about to change.
+    /// Looks up the names for which other members announced a change, possibly a deletion, if this node stores them.
     async fn ask_about_deletions(&self) {
         for (repository, name) in self.asked.take_done(self.peers.runtime.clock.monotonic()) {
             let is_here = self.peers.registry.stored().view().and_then(|view| {

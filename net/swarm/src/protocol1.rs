@@ -1,4 +1,5 @@
-//! Replication with members of protocol 1. They copy whole repositories and send no receipts.
+//! Replication with older members, which speak version 1 of the peer protocol. They copy whole repositories, and send
+//! no receipts (lists of the manifests and blobs that they have stored).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,14 +17,15 @@ use http_body_util::Full;
 
 use crate::error::ReplicationError;
 
-/// The time limit for other responses.
+/// The time limit for the response to any request except a copy request.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
-/// How long the response to a copy request waits for the copy, and the time limit of its sender.
+/// How long the response to a copy request waits for the copy.
 pub(crate) const COPY_WAIT: Duration = Duration::from_secs(20);
+/// How long the sender of a copy request waits for the response.
 pub(crate) const COPY_ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// Asks a member to copy a repository. Success does not prove that it has everything.
+/// Builds the request that asks a member to copy a repository. Success does not prove that the member has everything.
 pub(crate) fn copy_request(repository: &RepositoryName) -> http::Request<Full<Bytes>> {
     post("/peer/v1/copies", &CopyRequest { repository: repository.clone() })
 }
@@ -79,6 +81,7 @@ pub(crate) async fn copy_from(
     }
 }
 
+/// Copies a manifest and its blobs. It is no error if the manifest was deleted, or if the sender lacks a blob too.
 async fn copy_whole(
     peers: &Peers,
     sender: &Member,
@@ -121,8 +124,8 @@ pub(crate) fn list_manifests(
     Ok(Response::json(&Names { names, next, surroundings: None }))
 }
 
-/// Adds the changes of the manifests that `changes` point to. Members of protocol 1 do not ask whether a deleted
-/// manifest was pushed again.
+/// Adds the changes of the manifests that `changes` point to. This is needed because members of protocol 1 do not ask
+/// whether a deleted manifest was pushed again.
 pub(crate) fn add_targets(
     view: &View,
     repository: &RepositoryName,

@@ -1,15 +1,18 @@
 //! Ensures that enough members have a confirmed replica of everything that this node has.
 //!
-//! Every node that has content of a repository makes an [`offer`] to the replica holders (the members chosen to store
-//! the repository), even if it is not one of them. The holders [`receive`] the offer. A replica counts only once the
-//! [`tracker`] has its confirmation. Acknowledgements, the status, leaving and the eviction of surplus replicas
-//! ([`release`]) all rely on these confirmations.
+//! The *replica holders* are the members chosen to store a repository. Every node that has content of the repository
+//! sends them an [`offer`], which asks them to copy that content. The node need not be a replica holder itself. The
+//! holders [`receive`] the offer. A replica counts only once the [`tracker`] has its confirmation. Acknowledgements,
+//! the status, leaving and the eviction of surplus replicas ([`release`]) all rely on these confirmations.
 //!
 //! So the count of replicas may be too low, but a member that has not confirmed never raises it. Nobody coordinates:
 //! all nodes rank the members of a repository in the same way, and a repeated offer copies nothing twice.
 //!
 //! Example, with two copies: A gets a push for a repository whose ranking is B, C, D. A offers it to B and C. C has a
 //! full disk and fails twice, so A also offers it to D. Once B and D have confirmed, A's own copy is surplus.
+//!
+//! The *ledger* is this node's metadata store. A *spread* repository is so large that each replica holder stores only
+//! some *parts* of its blobs. The *expiries* are the times at which replicas of untagged manifests stop being offered.
 
 mod acknowledge;
 mod census;
@@ -53,22 +56,24 @@ pub(crate) use self::summary::Differences;
 /// The time limit for copying the content of one request: 100 GB at 30 MB/s.
 const COPIED_WITHIN: Duration = Duration::from_secs(3600);
 
-/// The minimum and maximum time between two attempts with one member.
+/// The minimum time between two attempts with one member.
 const RETRY_MIN: Duration = Duration::from_millis(500);
+/// The maximum time between two attempts with one member. Also the interval at which all repositories are listed.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// How often the node looks for changes of its content and of the members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The delay before content from other members is offered. Their own offers usually make the replicas meanwhile.
+/// The delay before content from other members is offered. The offers of those members usually create the replicas in
+/// the meantime.
 const PASSED_ON_AFTER: Duration = Duration::from_secs(1);
 
 /// How often a replica holder confirms everything again, because files can get lost.
 const CONFIRMED_EVERY: Duration = Duration::from_secs(6 * 3600);
 
-/// How often saving the expiries and the spread repositories is retried, and how long changes are collected for one
-/// write.
+/// How often saving the expiries and the spread repositories is retried.
 const SAVED_EVERY: Duration = Duration::from_secs(30);
+/// How long changes of the expiries and the spread repositories are collected for one write.
 const SAVED_AFTER: Duration = Duration::from_secs(1);
 
 /// Replicates the repositories of this node, and stores the replicas that other members offer.
@@ -79,7 +84,7 @@ pub(crate) struct Replication {
     leftovers: Arc<Leftovers>,
     state: Arc<ReplicaState>,
     expiries: Mutex<Expiries>,
-    /// The repositories whose missing layers a task keeps trying to fetch.
+    /// The repositories for which a background task is retrying to fetch missing layers.
     completing: Mutex<BTreeSet<RepositoryName>>,
     files: State,
     /// Notified when the expiries or the spread repositories must be saved.
@@ -157,7 +162,7 @@ impl Replication {
                     }
                 }
             }
-            // A change or the time limit both start the next round.
+            // Start the next round when the state changes or the timeout expires.
             let _ = timeout(clock, SAVED_EVERY, self.state_changed.notified()).await;
             clock.sleep(SAVED_AFTER).await;
         }
@@ -176,8 +181,8 @@ impl Replication {
             let now = clock.monotonic();
             let moved = sessions.changed(members.values());
             if !moved.is_empty() {
-                // Delay the check: members often arrive together, and the first would get replicas that it need not
-                // keep.
+                // Delay the check: members often arrive together, and the first to arrive would otherwise get replicas
+                // that belong on the others.
                 self.state.tracker.lock().schedule_affected(&moved, now + CHECK_EVERY);
             }
             // List all repositories now and then: a repository can become shared without a change of its content.
@@ -201,7 +206,8 @@ impl Replication {
         }
     }
 
-    /// Plans the replicas with a new member, and without those that are away.
+    /// Starts a refill: chooses the replica holders again, including a new member and excluding the members that are
+    /// away.
     pub(crate) fn refill(&self, newcomer: &Member) -> Result<(), Error> {
         self.track_changes(true)?;
         let mut absent = self.locator.present();
@@ -221,8 +227,8 @@ impl Replication {
         Ok(())
     }
 
-    /// The number of repositories for which [`Replication::refill`] has not ended, and an example that `newcomer` may
-    /// read, with its last error.
+    /// The number of repositories for which [`Replication::refill`] has not ended. Also returns the name and last error
+    /// of one such repository that `newcomer` may read.
     pub(crate) fn refilling(&self, newcomer: Option<&Member>) -> (usize, Option<String>) {
         let tracker = self.state.tracker.lock();
         let pending = || {
@@ -236,7 +242,7 @@ impl Replication {
         (pending().count(), example)
     }
 
-    /// For how long no other member has offered anything.
+    /// The time since another member last sent an offer; zero while an offer is being stored.
     pub(crate) fn without_offers_for(&self) -> Duration {
         let is_receiving = self.state.jobs.lock().values().any(|job| job.finished_at.is_none());
         let since = self.peers.runtime.clock.monotonic().saturating_sub(*self.state.offered_at.lock());
@@ -257,7 +263,7 @@ impl Replication {
     }
 
     fn needs_replicas(&self, repository: &RepositoryName) -> bool {
-        // Content mirrored from another registry can be pulled again.
+        // Content mirrored from another registry needs no replicas, because it can be pulled again.
         (self.peers.sharing.settings.copies > 1 || self.state.is_leaving() || self.peers.is_cache())
             && self.peers.sharing.is_shared(repository)
             && !self.peers.registry.is_mirrored(repository)
@@ -277,7 +283,7 @@ impl Replication {
             tracker.note_restamp(repository, view.index());
         }
 
-        // Follow the events of the ledger. If some are gone, all repositories are listed below.
+        // Follow the events of the ledger. If some events are no longer in its log, all repositories are listed below.
         while let Some(mut follower) = tracker.events.filter(|follower| !follower.is_at_end(&view)) {
             let Ok(events) = follower.next_events(&view)? else {
                 tracker.events = None;
@@ -319,7 +325,8 @@ impl Replication {
         Ok(())
     }
 
-    /// Whether this node has lately met the members closest to a repository.
+    /// Whether this node has recently looked up the members closest to a repository, among which the replica holders
+    /// are chosen.
     fn is_placed(&self, repository: &RepositoryName) -> bool {
         let located_at =
             self.state.tracker.lock().repositories.get(repository).and_then(|tracked| tracked.located_at);
@@ -327,8 +334,8 @@ impl Replication {
         at.is_some_and(|at| self.peers.runtime.clock.monotonic() < at + CONFIRMED_EVERY)
     }
 
-    /// Whether this node is a pure cache with no changes of its own in a repository, and so has nothing to hand over.
-    /// If so, marks the repository as exempt.
+    /// Marks a repository as exempt from replication if this node is a pure cache and has made no changes in it.
+    /// Returns whether the repository is exempt.
     fn mark_if_exempt(&self, repository: &RepositoryName) -> bool {
         let Some(view) = self.peers.registry.stored().view().ok() else {
             return false;
@@ -449,6 +456,7 @@ impl Replication {
         }
     }
 
+    /// Offers a repository to a member, and records the confirmation or the failure in the tracker.
     async fn renew_confirmation(
         self: Arc<Self>,
         repository: RepositoryName,
@@ -468,7 +476,8 @@ impl Replication {
             let replica =
                 tracker.schedule(&repository, Duration::ZERO).replicas.entry(member.node).or_default();
             *replica = match confirmation {
-                // Leaving needs confirmations from after the moment at which this node stopped giving its own.
+                // Discard the confirmation if this node began or ceased to leave during the offer. A leaving node may
+                // rely only on confirmations that it requested after it stopped confirming replicas itself.
                 Ok(_) if was_leaving != self.state.is_leaving() => Replica::default(),
                 // The member has said that the repository is spread, which does not count as a failure.
                 Err(_) if parts.is_none() && self.state.is_spread(&repository) => Replica::default(),

@@ -1,5 +1,6 @@
 //! The tasks of a guest, a node that pulls from the swarm without being a member. A guest greets the members to learn
-//! of other guests, and serves blobs to guests that show a permit.
+//! of other guests, and serves blobs to guests that show a permit. A permit is the proof that a guest may read one
+//! blob.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,8 @@ use super::Running;
 const GREETING_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 impl Running {
+    /// Answers another guest, which either shows its permit for a blob or downloads that blob. Returns `None` if the
+    /// request is invalid or not permitted.
     pub(crate) async fn answer_guest(
         &self,
         guest: &Guest,
@@ -48,6 +51,7 @@ impl Running {
             Some(Contact { node: id.parse().ok()?, addresses, uses_relay: false, zone: String::new() })
         };
         let mut contacts: Vec<Contact> = others.into_iter().filter_map(contact).collect();
+        // Connect only to guests that are not reachable yet, and limit the total number of connections.
         let room = dockless_overlay::ASKED_MAX.saturating_sub(self.peers.connected().len());
         contacts.retain(|other| discovery.member(&other.node).is_none_or(|known| !known.is_reachable()));
         contacts.truncate(room);
@@ -74,9 +78,10 @@ impl Running {
                 backoff = GREETING_BACKOFF;
             }
             was_answered = is_answered;
-            // A guest has a new key after each start.
+            // Forget the unreachable guests, because a guest that restarts comes back with a new key and id.
             self.peers.discovery.forget(|other| !other.is_reachable());
             self.peers.client.close_unused();
+            // Delete the files of interrupted downloads that were never resumed.
             self.pieces.clear().await;
             runtime.clock.sleep(backoff.next_delay(&*runtime.entropy)).await;
         }

@@ -1,4 +1,7 @@
 //! Collects each member's progress with the layers that are being transferred, to show a rollout to the operator.
+//!
+//! A rollout is the pull of an image by many members at once. The members then exchange pieces of its layers with each
+//! other.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +24,8 @@ impl Running {
         transfers
     }
 
-    /// The part of this node's report that names no repository.
+    /// The part of this node's progress report that reveals no repository name: the bytes recently received from each
+    /// member, and the number of repositories that lack replicas.
     fn report(&self) -> NodeProgress {
         let mut senders =
             Vec::from_iter(self.peers.recent_senders.list(self.peers.runtime.clock.monotonic()));
@@ -35,7 +39,7 @@ impl Running {
         }
     }
 
-    /// Asks the members what they exchange, and which of those layers they have already.
+    /// Asks the members which layers they are transferring, and which of those layers they have already stored.
     pub(crate) async fn rollout(&self) -> Result<Rollout, Error> {
         let transfers = self.transfers();
         let mut members = self.peers.connected();
@@ -44,11 +48,12 @@ impl Running {
             .flat_map(|transfer| transfer.received.keys().chain(transfer.sent.keys()))
             .cloned()
             .collect();
+        // Put this node's transfer partners first, because only `MEMBERS_MAX` members are asked.
         members.sort_by_cached_key(|member| !partners.contains(&label(member)));
         let unasked = members.len().saturating_sub(MEMBERS_MAX);
         members.truncate(MEMBERS_MAX);
 
-        // Ask about the layers of the last page load, and once more if the answers reveal further ones.
+        // Ask about the layers that the previous call found. If the answers reveal further layers, ask a second time.
         let previous_layers = self.reports.layers.lock().clone();
         let mut answers =
             join_all(members.iter().map(|member| self.reports.of(member.node, &previous_layers))).await;
@@ -84,7 +89,8 @@ impl Running {
         Ok(rollout)
     }
 
-    /// Answers `GET progress?layers=DIGEST,DIGEST` with what the member may read.
+    /// Answers `GET progress?layers=DIGEST,DIGEST` with this node's progress, limited to the repositories that the
+    /// asking member may read.
     pub(crate) fn answer_progress(
         &self,
         member: Option<&Member>,

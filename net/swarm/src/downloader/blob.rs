@@ -34,11 +34,11 @@ struct Download {
     offset: u64,
     /// The exchange of the blob. `None` if `sender` sends the blob or its remaining bytes.
     pieces: Option<Arc<PieceDownload>>,
-    /// The counter of the exchange, which goes on counting the bytes of `sender`.
+    /// The exchange's count of received bytes. If the exchange stalls, the bytes from `sender` are added to it.
     arrived: Option<Arc<AtomicU64>>,
     sender: Member,
     body: Option<ResumedBody<Incoming>>,
-    /// Shows the operator what `sender` has sent of a large blob.
+    /// Shows the operator how much of a large blob `sender` has sent.
     progress: Option<DirectDownload>,
     attempts: Attempts,
 }
@@ -53,20 +53,23 @@ impl Downloader {
         let attempts = Attempts::default();
         let held = self.find_first_holder(repository, digest, &attempts).await?;
         let holder = held.as_ref().map(|(member, _)| member);
+        // One member may fetch the blob for all others. Prefer that member as the sender.
         let fetched = self.pieces.fetcher_for_all(repository, digest, holder).await;
         let Some((sender, size)) = fetched.or(held) else { return Ok(None) };
         let mut pieces = None;
-        // After wrong bytes, one member must send all, which shows who is responsible.
+        // Use no exchange if an earlier download had wrong bytes: with a single sender, it is clear who is responsible.
         let is_exchangeable = size >= EXCHANGED_BYTES_MIN
             && !self.has_suspects(digest)
             && digest.algorithm() == Algorithm::Sha256;
+        // Whether a manifest in this node's metadata store (the ledger) confirms the size that the sender reported.
         let is_size_stated = || {
             ledger::stated(&self.peers.registry, repository, digest).is_some_and(|(_, stated)| stated == size)
         };
         if is_exchangeable && (is_size_stated() || fits_unconfirmed(&self.peers.runtime, size).await) {
             match PieceDownload::begin(&self.pieces, repository, digest, size, &sender).await {
                 Ok(begun) => pieces = Some(Arc::new(begun)),
-                // Without a file there are no pieces; the registry passes the blob through.
+                // An exchange needs a file for its pieces. With a full disk, the registry streams the blob to the
+                // client without storing it.
                 Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {}
                 Err(error) => {
                     tracing::warn!(%digest, %error, "starting the piece exchange failed; downloading the blob from one member");
@@ -90,7 +93,8 @@ impl Downloader {
         })))
     }
 
-    /// Finds a member that sends the `rest` of a blob, and whose label is not among `tried`.
+    /// Finds another member to send the `rest` of a blob. `tried` has the labels (display names) of the members to
+    /// skip.
     pub(crate) async fn sender(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -150,7 +154,7 @@ impl Download {
         }
     }
 
-    /// Suspects the senders if the blob does not match its digest.
+    /// Returns the callback for the result of the digest check. On a mismatch, it marks all senders as suspects.
     fn on_verified(&self) -> Box<dyn FnOnce(bool) + Send> {
         let downloader = self.downloader.clone();
         let digest = self.digest.clone();
@@ -203,8 +207,8 @@ impl Download {
             self.downloader.note_failure(&self.repository, &self.sender, begun, &self.attempts);
             unavailable(&self.sender, &error)
         })?;
-        // Discard the pieces only now: if the sender had been gone, the pull might have failed, and its retry would
-        // need them.
+        // Discard the pieces only after the sender has delivered bytes. If the sender is gone, the pull may fail, and a
+        // retry of the pull needs the pieces.
         if let Some(pieces) = &stalled {
             pieces.discard();
         }

@@ -1,7 +1,9 @@
-//! Gets deltas (a layer encoded against a base layer) from other members, which answer below `/v2/` as a registry does.
+//! Gets deltas (a layer encoded against a base layer) from other members. Members serve deltas below `/v2/`, as a
+//! registry does.
 //!
-//! When many members need one delta, they form a tree: the member with the layer sends the delta to the first few that
-//! ask, and refers each later member to an earlier one (`POST /peer/v1/delta-sender`).
+//! When many members need one delta, they form a tree: the member that has the layer (the holder) is the root. It sends
+//! the delta to the first few members that ask, and refers each later member to an earlier one (`POST
+//! /peer/v1/delta-sender`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +29,15 @@ const STALL_MAX: Duration = Duration::from_secs(15);
 /// The number of members to which each member passes a delta on.
 const FAN_OUT: usize = 3;
 
-/// How long a tree takes new members, and how long a member keeps its sender: longer than a rollout takes.
+/// How long a tree and the choice of a sender stay valid. This is longer than a rollout of an image takes.
 const TREE_HOLDS: Duration = Duration::from_secs(10 * 60);
 
-/// The number of layers whose trees and senders are remembered, and the most members of a tree.
+/// The number of layers whose trees and senders are remembered.
 const LAYERS_MAX: usize = 256;
+/// The maximum number of members in a tree.
 const MEMBERS_MAX: usize = 4_096;
 
-/// Asks which member sends a delta. The response is its id, or null for the asked member itself.
+/// Asks which member sends a delta. The response is the id of the sender, or null if the holder sends the delta itself.
 #[derive(Deserialize, Serialize)]
 struct SenderRequest {
     repository: RepositoryName,
@@ -42,13 +45,13 @@ struct SenderRequest {
     base: Digest,
 }
 
-/// The members of one zone that want one delta: repository, layer, base and zone.
+/// Identifies a tree by repository, layer, base layer and zone. Each zone has its own tree for a delta.
 type TreeKey = (RepositoryName, Digest, Digest, String);
 
-/// The members that have asked for a delta, in their order.
+/// The members that have asked for a delta, in the order of their requests.
 type Tree = Arc<Mutex<Vec<NodeId>>>;
 
-/// Who passes deltas on to whom. Each entry has the time at which it ends.
+/// Who passes deltas on to whom. The `Duration` in each entry is its expiry time.
 pub(super) struct DeltaTrees {
     trees: Lru<TreeKey, (Duration, Tree)>,
     /// The member that this node asks for a delta, keyed by the layer and the member that holds the layer.
@@ -62,7 +65,7 @@ impl Default for DeltaTrees {
 }
 
 impl DeltaTrees {
-    /// Adds a member to a tree, and returns its parent; `None` for the root.
+    /// Adds a member to a tree, and returns its parent; `None` if the parent is the root.
     fn join(&self, key: TreeKey, node: NodeId, now: Duration) -> Option<NodeId> {
         if self.trees.get(&key).is_some_and(|(until, _)| now >= until) {
             self.trees.remove(&key);
@@ -73,14 +76,15 @@ impl DeltaTrees {
         if place == members.len() && place < MEMBERS_MAX {
             members.push(node);
         }
-        // The first `FAN_OUT` members have the root as their parent, the next ones the first member, and so on.
+        // The first `FAN_OUT` members are children of the root. The next `FAN_OUT` are children of `members[0]`, and so
+        // on.
         let parent_place = (place / FAN_OUT).checked_sub(1)?;
         Some(members[parent_place])
     }
 }
 
 impl Downloader {
-    /// Asks for a delta to a layer that the member with the label `holder` is sending.
+    /// Requests the delta for a layer. `holder` is the label (display name) of the member that is sending the layer.
     pub(crate) async fn delta(
         &self,
         wanted: &DeltaRequest,
@@ -101,6 +105,7 @@ impl Downloader {
             Some((_, sender)) => sender,
             None => self.ask_for_sender(&holder, wanted).await.unwrap_or(holder.node),
         };
+        // Try this node's parent in the tree first, and fall back to the holder.
         if sender != holder.node
             && let Ok(answer @ (DeltaAnswer::Windows(_) | DeltaAnswer::Pending)) =
                 self.delta_from(self.peers.member(&sender), wanted).await

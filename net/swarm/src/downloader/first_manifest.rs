@@ -10,18 +10,20 @@ use dockless_transport::Member;
 
 use super::Downloader;
 
-/// The time limit for the other member. This node asks the registry itself long before.
+/// The time limit for the other member to fetch the manifest. This node asks the upstream registry itself long before
+/// the limit is reached.
 const FETCHED_WITHIN: Duration = Duration::from_secs(20);
 
 impl Downloader {
-    /// Asks the mirror whose id is closest to the repository's name to fetch a manifest, and returns that member once
-    /// it has done so. `None` if this node should fetch the manifest itself.
+    /// Asks another member to fetch a manifest, and returns that member once it has the manifest. Returns `None` if
+    /// this node should fetch the manifest itself.
     pub(super) async fn fetcher_of_manifest(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Option<Member> {
         let peers = &self.peers;
+        // Only members take part, not guests, and only if the repository has a working upstream registry.
         if peers.guest.is_some() || !self.is_hurried(repository) {
             return None;
         }
@@ -30,9 +32,11 @@ impl Downloader {
             let asking = peers.client.get(&node, path, FETCHED_WITHIN);
             matches!(self.ask(&peers.member(&node), repository, asking).await, Ok(Some(_)))
         };
+        // Where the nodes elect a fetcher for each digest, ask the elected node.
         if self.pieces.election.applies() {
             return self.pieces.election.fetcher(digest, fetches).await;
         }
+        // Otherwise choose the mirror whose id is closest to the hash of the repository's name.
         let is_usable = |member: &Member| {
             peers.may_resolve(member, repository)
                 && !self.pieces.is_avoided(&member.node)
@@ -57,7 +61,8 @@ impl Downloader {
             return Err(Error::ManifestUnknown);
         }
         let digest = digest.ok_or(Error::ManifestUnknown)?;
-        // An error of the upstream registry must not count as a failure of this member.
+        // Answer "unknown" after an error, because an error of the upstream registry must not count as a failure of
+        // this member.
         let fetched =
             registry.look_up(&RequestContext::by_owner(repository), &Reference::Digest(digest)).await;
         Ok(if fetched.is_ok() { Response::json(&true) } else { Response::unknown() })

@@ -1,4 +1,7 @@
 //! Finds the members that have a blob (its holders), and chooses the one that sends it.
+//!
+//! A member *offers* a repository when it asks this node to store a replica. Large blobs are *exchanged*: members pass
+//! pieces of them to each other, along a chain of members. The *ledger* is this node's metadata store.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -21,7 +24,8 @@ use parking_lot::Mutex;
 
 use super::{Downloader, unavailable};
 
-/// How long only the member that offers a repository is asked for its blobs. It may be busy with many offers.
+/// How long the member that offers a repository may take to answer before others are asked for the blob too. That
+/// member may be busy with many offers.
 const SENDER_ALONE_FOR: Duration = Duration::from_secs(2);
 
 /// The time limit for a member to say whether it has a blob that an upstream registry has as well.
@@ -32,6 +36,8 @@ const SUSPECTS_MAX: usize = 10_000;
 
 /// Members that sent wrong bytes of a blob. If several members sent parts of it, each is suspected. The next download
 /// uses only one member, which shows who is responsible.
+///
+/// The value is the weight of the suspicion: members with a higher weight are asked later.
 #[derive(Default)]
 pub(super) struct Suspects(Mutex<HashMap<(Digest, NodeId), u32>>);
 
@@ -55,8 +61,10 @@ impl Suspects {
 }
 
 impl Downloader {
-    /// Like [`Downloader::find_holder`], but asks again for a blob of a known manifest while members are too slow to
-    /// answer. During a rollout the only holder is also the busiest member, and most clients give up after a 503.
+    /// Like [`Downloader::find_holder`], but retries while members answer too slowly, if a known manifest references
+    /// the blob.
+    ///
+    /// During a rollout the only holder is also the busiest member, and most clients give up after a 503.
     pub(super) async fn find_first_holder(
         &self,
         repository: &RepositoryName,
@@ -69,7 +77,7 @@ impl Downloader {
             let begun = clock.monotonic();
             let found = self.find_holder(repository, digest, &[], attempts).await;
             let was_late = Attempts::is_late(clock.monotonic().saturating_sub(begun));
-            // The upstream registry of a mirror has the blob as well.
+            // A mirror does not retry, because its upstream registry has the blob as well.
             let is_needed = || {
                 !self.peers.registry.is_mirrored(repository)
                     && ledger::stated(&self.peers.registry, repository, digest).is_some()
@@ -84,8 +92,9 @@ impl Downloader {
         }
     }
 
-    /// Finds a member that has a blob, and returns it with the stated size. Prefers members that are suspected less,
-    /// then those that deliver, then those in the zone of this node, and ignores those in `without`.
+    /// Finds a member that has a blob, and returns it with the size that it reports. Ignores the members in `without`.
+    ///
+    /// Members are ranked first by low suspicion, then by being responsive, then by being in the zone of this node.
     pub(super) async fn find_holder(
         &self,
         repository: &RepositoryName,
@@ -93,6 +102,7 @@ impl Downloader {
         without: &[NodeId],
         attempts: &Attempts,
     ) -> Result<Option<(Member, u64)>, SourceError> {
+        // A guest, which pulls from the swarm without being a member, looks among the other guests.
         if let Some(guest) = &self.peers.guest {
             let is_wanted = |node: &NodeId| {
                 !without.contains(node)
@@ -108,7 +118,8 @@ impl Downloader {
         };
         let Answers { mut found, absent, failed } =
             self.search_members(repository, is_expected).run(ask).await;
-        // The member that has sent the manifest may only be pulling the image too.
+        // Remember the holder of a large blob as the likeliest source for the repository. The member that sent the
+        // manifest is a worse guess, because it may still be pulling the image itself.
         if let Some((holder, size)) = &found
             && *size >= EXCHANGED_BYTES_MIN
         {
@@ -118,6 +129,7 @@ impl Downloader {
             let uploader = self.names.find_uploader(repository, digest).await;
             found = uploader.filter(|(member, _)| !without.contains(&member.node));
         }
+        // Report a failure only if no member has answered that it lacks the blob or the repository.
         match failed {
             Some(error) if found.is_none() && !absent && !self.locator.was_answered(repository) => Err(error),
             _ => Ok(found),
@@ -159,7 +171,8 @@ impl Downloader {
         let mut answers = Answers { absent: members.is_empty(), ..Answers::none() };
         let senders = self.locator.replicas().senders(repository);
         for equals in members.chunk_by(|left, right| rank(left) == rank(right)) {
-            // A member that offers the repository almost always has the blob, which spares the others a request.
+            // First ask only a member that offers the repository. It almost always has the blob, so the others get no
+            // request.
             if let Some(sender) =
                 equals.iter().find(|member| senders.contains(&member.node) && !avoided.contains(&member.node))
                 && let Ok(Ok(Some(found))) =
@@ -177,7 +190,8 @@ impl Downloader {
                 }
                 false
             };
-            // These requests go on beside the others: during a rollout, an answer waits behind pieces.
+            // After `alone_for`, ask the remaining members too, but keep the first requests running: during a rollout,
+            // their answers may be queued behind pieces.
             if timeout(&*self.peers.runtime.clock, alone_for, ask_preferred)
                 .await
                 .is_ok_and(|is_found| is_found)
@@ -218,14 +232,16 @@ impl Downloader {
             && let Some(parent) = self.pieces.parent()
             && preferred.iter().all(|member| member.node != parent)
         {
-            // Also ask this node's parent in the chain, which spares the holder a copy for each member.
+            // Also ask this node's parent in the chain, so that the holder need not send the blob to every member.
             preferred.extend(members.iter().find(|member| member.node == parent));
         }
         (preferred, alone_for)
     }
 
-    /// Whether a manifest or an upstream registry puts a blob into a repository. Only then may a member supply it from
-    /// another repository: otherwise a blob would exist without an upload or a mount, and after its deletion.
+    /// Whether a manifest or an upstream registry implies that a blob belongs to a repository.
+    ///
+    /// Only then may a member supply it from another repository: otherwise the blob would appear in a repository to
+    /// which it was never uploaded or mounted, or from which it was deleted.
     fn is_expected_in(&self, repository: &RepositoryName, digest: &Digest) -> bool {
         ledger::stated(&self.peers.registry, repository, digest).is_some()
             || self.peers.registry.is_mirrored(repository)
@@ -240,11 +256,12 @@ impl Downloader {
         digest: &Digest,
         limit: Duration,
     ) -> Result<Option<u64>, PeerError> {
+        // With `linked`, the member reports the blob only if it has the blob in this very repository.
         let linked = if self.is_expected_in(repository, digest) { "" } else { "&linked" };
         let request =
             request(Method::HEAD, &(self.blob_path(member, repository, digest) + linked), Bytes::new());
-        // In a rollout, each member asks all others about many layers at once, and cancels most requests. A connection
-        // for each would fill the links with handshakes.
+        // In a rollout, each member asks all others about many layers at once, and cancels most requests. Use the
+        // existing libp2p connection, because a new connection for each request would fill the network with handshakes.
         let over_libp2p = if member.connected && compat::has_directories(member) {
             Some(self.peers.client.ask_over_libp2p(&member.node, request.clone(), limit).await)
         } else {
@@ -267,8 +284,10 @@ impl Downloader {
         }
     }
 
-    /// Notes in `attempts` that a member is only busy, if its request failed late and it is still connected. A mirror
-    /// does not wait for busy members, because its upstream registry has the blob as well.
+    /// Notes in `attempts` that a member is only busy, if the request to it failed after a long wait and the member is
+    /// still connected.
+    ///
+    /// A mirror does not wait for busy members, because its upstream registry has the blob as well.
     pub(super) fn note_failure(
         &self,
         repository: &RepositoryName,

@@ -1,4 +1,7 @@
 //! Fetches a manifest from other members.
+//!
+//! The *ledger* is this node's metadata store. An *engine* is a container engine whose images a member serves. The
+//! *directory* consists of the members that track who has a repository.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -25,8 +28,9 @@ impl Downloader {
         reference: &Reference,
     ) -> Result<Option<Manifest>, SourceError> {
         let digest = if let Reference::Digest(digest) = reference { Some(digest) } else { None };
-        // The ledger already has the changes of other members. A tag that it knows as deleted stays deleted, although
-        // some members may not know that yet. Any other tag can only be one of an engine.
+        // The ledger already has the changes of other members. So do not ask them for a tag that the ledger knows: a
+        // deleted tag stays deleted, although some members may not know that yet. A tag that the ledger does not know
+        // can only come from an engine.
         let view = self
             .peers
             .registry
@@ -44,7 +48,8 @@ impl Downloader {
         let is_expected = must_exist || !self.peers.mirrors_of(repository).is_empty();
         let path = format!("/v2/{repository}/manifests/{reference}");
         let is_hurried = self.is_hurried(repository);
-        // The images of an engine have no replicas, so no other member can say that they do not exist.
+        // Track whether a member with an engine fails. The images of an engine have no replicas, so no other member can
+        // say that they do not exist.
         let has_engine_failed = AtomicBool::new(false);
         let ask = async |member: &Member| {
             let path = self.leftovers.literal_path(member, repository, &path);
@@ -65,6 +70,7 @@ impl Downloader {
                     label(member)
                 )));
             }
+            // Ignore a leftover: a copy that release 0.3.0 wrongly stored under a short repository name.
             let is_leftover = Box::pin(self.leftovers.is_leftover(member, repository, &actual)).await;
             if is_leftover.map_err(|error| SourceError::Unavailable(error.to_string()))? {
                 return Ok(None);
@@ -76,10 +82,12 @@ impl Downloader {
         let ask = &ask;
         let ask_all = |mut members: Vec<Member>| async move {
             let mut answers = Answers::none();
-            // Content with a digest can be verified. For a tag, the member must be trusted.
+            // Any member may answer for a digest, because the content can be verified. For a tag, ask only trusted
+            // members.
             members.retain(|member| digest.is_some() || self.peers.may_resolve(member, repository));
             members.retain(|member| !is_hurried || !self.pieces.is_avoided(&member.node));
-            // Ask the likeliest member alone only for a digest: members may have different images under a tag.
+            // For a digest, first ask only the member that most likely has it. For a tag, ask all members at once,
+            // because they may have different images under the tag.
             if digest.is_some()
                 && let Some(likeliest) = self.locator.likeliest(repository, &members)
                 && let Ok(Ok(Some(manifest))) =
@@ -103,13 +111,15 @@ impl Downloader {
         if found.is_some() {
             return Ok(found);
         }
+        // No member has the manifest. One member may fetch it from the upstream registry for the whole swarm.
         if let Some(digest) = digest
             && let Some(member) = Box::pin(self.fetcher_of_manifest(repository, digest)).await
             && let Ok(Some(manifest)) = ask(&member).await
         {
             return Ok(Some(manifest));
         }
-        // If the directory has answered, its answers decide whether members that failed are a reason for doubt.
+        // If the directory has answered, report no error here. Its answers decide later whether the failed members make
+        // the absence of the manifest doubtful.
         absent |= self.locator.was_answered(repository);
         if let Some(digest) = digest
             && failed.is_some()

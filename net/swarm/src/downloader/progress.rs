@@ -1,4 +1,5 @@
-//! Tracks the progress of downloads in which one member sends a whole blob. `Pieces` tracks that of piece exchanges.
+//! Tracks the progress of downloads in which one member sends a whole blob. Downloads that come in pieces from many
+//! members are tracked by `Pieces` instead.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 #[derive(Default)]
 pub(crate) struct DirectDownloads(Mutex<Vec<Weak<Mutex<Transfer>>>>);
 
-/// Lists a download until it is dropped.
+/// The handle of one download. The download is listed as running until the handle is dropped.
 pub(super) struct DirectDownload(Arc<Mutex<Transfer>>);
 
 impl DirectDownloads {
@@ -34,7 +35,7 @@ impl DirectDownloads {
         DirectDownload(transfer)
     }
 
-    /// Adds the downloads to `transfers`, which keep one entry for each blob.
+    /// Adds the downloads to `transfers`. If a blob already has an entry there, its download is merged into that entry.
     pub(crate) fn add_to(&self, transfers: &mut Vec<Transfer>) {
         for download in self.0.lock().iter().filter_map(Weak::upgrade) {
             let download = download.lock().clone();
@@ -51,7 +52,7 @@ impl DirectDownloads {
 }
 
 impl DirectDownload {
-    /// Records that the member with the label `sender` has sent more bytes.
+    /// Records that the member with the display name `sender` has sent `bytes` more bytes.
     pub(super) fn advance(&self, sender: String, bytes: u64) {
         let mut transfer = self.0.lock();
         transfer.held += bytes;

@@ -1,4 +1,4 @@
-//! Fetches and serves parts of layers (a layer's index, or a span of its bytes): `POST /peer/v1/layer-part`.
+//! Fetches and serves parts of layers (a layer's index, or a range of its bytes): `POST /peer/v1/layer-part`.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -21,24 +21,26 @@ use super::Downloader;
 
 /// How long a member may take for the headers of its response, and between two parts of the body.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// The same for an index, which the member may have to build first.
+/// How long a member may take for the headers if an index is requested. The member may have to build the index first.
 const BUILD_MAX: Duration = Duration::from_secs(300);
 /// How long a member is asked alone, before the next one is asked too (hedged request).
 const ALONE_FOR: Duration = Duration::from_millis(500);
 /// How long a member is asked alone once its response has begun.
 const SENT_ALONE_FOR: Duration = Duration::from_secs(3);
-/// How long the members that may have a repository are remembered. A container start reads hundreds of spans in this
-/// time.
+/// How long this node caches the list of members that may have a repository. A container start reads hundreds of ranges
+/// in this time.
 const HOLDERS_FOR: Duration = Duration::from_secs(2);
-/// Members that a background download tries before the one that is known to have the layer. When many nodes start one
-/// image, this spreads the load.
+/// The number of random members that a background download tries before the member that is known to have the layer.
+/// When many nodes start one image, this spreads the load.
 const RANDOM_FIRST: usize = 2;
+/// The capacity of each cache in `PartHolders`.
 const REMEMBERED_MAX: usize = 1_000;
 
 /// What the node remembers about the members that have layers.
 pub(super) struct PartHolders {
+    /// For each repository, the expiry time of the entry and the members that may have the repository.
     of_repository: Lru<RepositoryName, (Duration, Arc<[Member]>)>,
-    /// The member that sent the last part for which a reader waited.
+    /// For each layer, the member that sent the most recent part. Background downloads are not recorded.
     last_sender: Lru<Digest, NodeId>,
 }
 
@@ -58,6 +60,7 @@ impl Downloader {
         let clock = &*self.peers.runtime.clock;
         let members = self.members_for_part(request).await;
         let is_index = request.part.is_index();
+        // The number of responses whose body is being received.
         let receiving = &AtomicUsize::new(0);
         let mut waiting = members.iter();
         let mut asking = FuturesUnordered::new();
@@ -83,7 +86,7 @@ impl Downloader {
             }
             let alone_for = if is_index { STALL_MAX } else { ALONE_FOR };
             let next = timeout(clock, alone_for, asking.next()).await;
-            // A second transfer slows down the first, so it begins only if the first may be trickling.
+            // A second transfer slows down the first, so start it only after `SENT_ALONE_FOR`. Never start a third.
             asks_next = match receiving.load(Ordering::Relaxed) {
                 0 => true,
                 1 => clock.monotonic() >= hedged_at + SENT_ALONE_FOR,
@@ -124,8 +127,8 @@ impl Downloader {
                     members
                 }
             };
-        // Only a range can be verified. For other parts, ask only trusted members: nothing but their word ties the
-        // layer to the repository and to its index.
+        // Only a range can be verified. For other parts, ask only trusted members: this node cannot check that the
+        // layer belongs to the repository, or that the index belongs to the layer.
         if !matches!(request.part, LayerPart::Range { .. }) {
             members.retain(|member| self.peers.may_resolve(member, repository));
         }
@@ -144,6 +147,7 @@ impl Downloader {
         {
             members[random_count..=position].rotate_right(1);
         }
+        // Ask unresponsive and slow members last.
         members.sort_by_cached_key(|member| self.pieces.is_avoided(&member.node));
         members
     }
@@ -188,6 +192,7 @@ impl Downloader {
         let asker = if is_as_strict { IndexesFor::SameTrust } else { IndexesFor::LessTrust };
         let bytes = self.peers.registry.layer_part(&request, asker).await?.ok_or(Error::BlobUnknown)?;
         if matches!(request.part, LayerPart::Range { is_urgent: true, .. }) {
+            // Record that a reader is waiting for this range, so that it takes precedence over other transfers.
             self.pieces.precedence.note_urgent_span(self.peers.runtime.clock.monotonic());
         }
         Ok(Response::Json(StatusCode::OK, bytes.into()))

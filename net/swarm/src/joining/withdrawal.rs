@@ -1,5 +1,7 @@
-//! Takes back pushes that must not become images of the swarm: those that came from an excluded machine, and those that a
-//! new member took without a login before it knew that its swarm needs one.
+//! Withdraws pushes that must not become images of the swarm, by moving them to repositories that are not shared.
+//!
+//! There are two kinds. Some pushes came from a machine that was excluded from the swarm. Others were accepted without
+//! a login by a new member, which did not know yet that its swarm requires logins.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +21,13 @@ const JOINED_FILE: &str = "joined";
 
 impl Joining {
     pub(crate) async fn note_joining(&self) {
-        // Without the file, all that was pushed after the swarm got its logins is withdrawn.
+        // Ignore a failure. Without the file, the withdrawal covers everything that was pushed since the swarm began to
+        // require logins.
         let _full_disk = self.state.save(JOINED_FILE, &self.runtime.clock.unix_ms()).await;
     }
 
-    /// Withdraws the pushes that this node took without a login, if the node is about to connect with logins for the
-    /// first time. Until then, members with logins take nothing from this node.
+    /// Withdraws the pushes that this node accepted without a login, if the node is about to require logins for the
+    /// first time. Until then, members that require logins accept nothing from this node.
     pub(crate) async fn withdraw_open_pushes(
         &self,
         registry: &InternalRegistry,
@@ -34,9 +37,11 @@ impl Joining {
         if !was_open {
             return Ok(());
         }
+        // The time at which the swarm began to require logins.
         let logins_ms =
             self.accounts.store.read(|table| table.record(LOGINS_ROW)?.written_ms()).await.flatten();
-        // A member that was there before the logins took its pushes by the rules of that time.
+        // Withdraw nothing if this node was a member before logins were required, because its pushes were legitimate
+        // then.
         let met_ms = members.iter().map(|member| member.met_ms).min();
         let Some(logins_ms) = logins_ms else { return Ok(()) };
         let has_joined_later = met_ms.is_some_and(|met_ms| met_ms > logins_ms);
@@ -44,6 +49,7 @@ impl Joining {
             return Ok(());
         }
         let since_ms = logins_ms.max(self.state.load(JOINED_FILE).await);
+        // Select the changes made on nodes without logins, except on nodes that the settings trust as writers.
         let applies_to = |change: &NameChange, _| {
             !change.accounts
                 && change.stamp.time_ms >= since_ms
@@ -64,14 +70,17 @@ impl Joining {
         &self,
         registry: &InternalRegistry,
     ) -> Result<(), SwarmError> {
+        // The exclusions that this node learned of late, keyed by the id of the excluded machine.
         let late: BTreeMap<String, LateExclusion> = self.state.load(LATE_FILE).await;
         if late.is_empty() {
             return Ok(());
         }
         let excluded = late.iter().filter_map(|(id, exclusion)| Some((id.parse().ok()?, exclusion.here_ms)));
+        // The time since which the accounts and settings may contain changes by an excluded machine, if any.
         let distrusted_ms = self.accounts.store.distrust(excluded.collect()).await?;
         let applies_to = |change: &NameChange, arrived_ms: Option<u64>| {
-            // The excluded machine may have added the retention rule or the user that made a deletion.
+            // Also withdraw the deletions since then: the excluded machine may have added the retention rule or the
+            // user that caused them.
             let is_doubtful_deletion = change.target.is_none()
                 && distrusted_ms
                     .is_some_and(|since_ms| arrived_ms.unwrap_or(change.stamp.time_ms) >= since_ms);

@@ -1,6 +1,7 @@
-//! Forecasts what a merge of accounts means for the repositories of each side.
+//! Forecasts what a merge of accounts means for the repositories of each side. A side is a node with separate accounts,
+//! or the group of members that already share theirs.
 //!
-//! Only a side itself knows its private repositories, so each side is asked. The request has the rows (account and
+//! Each side is asked, because no other side knows its private repositories. The request contains the rows (account and
 //! settings records) that would change, without any secret.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,16 +29,17 @@ const QUESTION_BYTES_MAX: usize = 900 << 10;
 /// The number of tags that a member sends for the comparison.
 const TAGS_MAX: usize = 20_000;
 
-/// Tells what other accounts and settings would mean on this node.
+/// Predicts the effects that changed accounts and settings would have on this node.
 #[async_trait]
 pub trait Forecast: Send + Sync {
     /// The part of a row that the effects depend on, without secrets; `None` if they do not depend on the row.
     fn relevant_part(&self, key: &str, text: &str) -> Option<String>;
 
-    /// The repositories that the rules of this node apply to, and why some may be missing.
+    /// The repositories that the rules of this node apply to. If the list may be incomplete, the `Effect` says why.
     async fn repositories(&self) -> (Vec<RepositoryName>, Option<Effect>);
 
-    /// The effects on these repositories if such parts of rows were written or deleted.
+    /// The effects of changing `rows` on these `repositories`. Each value in `rows` is the new relevant part of the
+    /// row, or `None` if the row would be deleted.
     async fn effects(
         self: Arc<Self>,
         rows: BTreeMap<String, Option<String>>,
@@ -48,6 +50,7 @@ pub trait Forecast: Send + Sync {
 /// The body of `POST /peer/v1/accounts/effects`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Question {
+    /// The rows that would change, by key. `None` means that the row would be deleted.
     rows: BTreeMap<String, Option<String>>,
     /// Hashes of the names of repositories that another side has.
     repositories: BTreeSet<String>,
@@ -57,7 +60,7 @@ pub(super) struct Question {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Outlook {
     effects: Vec<Effect>,
-    /// The tags of those repositories.
+    /// The digest of each tag, by repository and tag, for the repositories whose hashes are in the question.
     tags: BTreeMap<String, BTreeMap<String, Digest>>,
 }
 
@@ -71,7 +74,8 @@ fn rows_of(table: &Table) -> BTreeMap<String, String> {
 }
 
 impl Merges {
-    /// The effects of `merged` on each of the `offers`, and on the swarm, whose `sharer` has the `shared` records.
+    /// Collects the effects of the `merged` table on each side. `offers` are the nodes with separate accounts. The
+    /// member `sharer` answers for the swarm, whose current table is `shared`.
     pub(super) async fn effects_of_merge(
         &self,
         exchange: &Exchange,
@@ -89,6 +93,7 @@ impl Merges {
         let of_swarm = rows_of(shared);
         let sides = sharer.map(|node| (node, &of_swarm)).into_iter();
         let mut effects = Vec::new();
+        // The digests that the sides have for each repository and tag. More than one digest is a conflict.
         let mut images = BTreeMap::<(String, String), BTreeSet<Digest>>::new();
         for (node, rows) in sides.chain(offers.iter().map(|(node, own)| (*node, &own.rows))) {
             let before = relevant(rows);
@@ -163,6 +168,7 @@ impl Merges {
         })
     }
 
+    /// Answers a question about this node's side. Returns `None` if the node is stopping.
     pub(super) async fn outlook(&self, exchange: &Exchange, question: Question) -> Option<Outlook> {
         let forecast = self.forecast.get()?.upgrade()?;
         let (repositories, gap) = forecast.repositories().await;

@@ -1,7 +1,11 @@
 //! Decides whether content that was not found is absent (404), or may be on unreachable members (503).
 //!
-//! Not every unreachable member can be a reason for 503: clients ask for a manifest before they push it, and in a large
+//! An unreachable member does not always justify a 503: clients ask for a manifest before they push it, and in a large
 //! swarm some member is always away.
+//!
+//! A *name* is a tag or digest, and a *lookup* asks other members about names. The *replica holders* are the members
+//! chosen to store a repository, and its *directory* consists of the members that track who has it. A *writer* is a
+//! member that has announced a change of a name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,13 +37,16 @@ pub(super) struct Coverage {
     pub(super) silent: BTreeSet<NodeId>,
     /// Whether the holders may be away, or the lookup did not get as far as their directory.
     pub(super) holders_away: bool,
-    /// If too few directories have answered, the largest number of storage members that another member reaches.
+    /// The largest number of storage members that another member reports as connected. It is 0 if enough members of the
+    /// directory have answered.
     pub(super) swarm_size: usize,
 }
 
-/// Recent observations that speak against the absence of content.
+/// Recent observations that suggest that missing content may still exist.
 pub(super) struct Evidence {
+    /// The time and coverage of the last query, by repository and first name (`None` for all names).
     queries: Lru<(RepositoryName, Option<Reference>), (Duration, Coverage)>,
+    /// When a member last failed to say whether it has a digest.
     failed_lookups: Lru<Digest, Duration>,
     /// The member that last announced a change of a name.
     announced: Lru<(RepositoryName, Reference), NodeId>,
@@ -88,7 +95,8 @@ impl NameResolver {
 
     /// Whether this node is a replica holder, and has not received the new tag that a member announced last.
     fn awaits_tag_of(&self, node: NodeId, repository: &RepositoryName) -> bool {
-        // A push that waits for a replica was not acknowledged if no other member has its tag.
+        // If pushes wait for a second replica, a tag that only its writer has was never acknowledged, so it can be
+        // ignored.
         if self.peers.sharing.settings.required_copies() > 1 {
             return false;
         }
@@ -113,7 +121,7 @@ impl NameResolver {
             return Ok(());
         }
 
-        // A tag that this node knows stands for its manifest.
+        // If this node knows the tag, check the digest that the tag points to instead.
         let digest = match name {
             Some(Reference::Tag(tag)) => self.peers.registry.stored().view()?.tag(repository, tag)?,
             Some(Reference::Digest(digest)) => Some(digest.clone()),
@@ -127,13 +135,14 @@ impl NameResolver {
         };
         let view = self.peers.registry.stored().view()?;
         let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
-        // A blob that was deleted and pushed again keeps its tombstone, and so does a manifest until it follows its tag.
+        // A tombstone proves absence only if nothing references the digest. A blob that was deleted and pushed again
+        // keeps its tombstone. So does a manifest whose tag has arrived here before the manifest.
         let must_exist = |digest| ledger::must_exist(&self.peers.registry, repository, digest);
         let is_deleted = change.is_some_and(|change| change.target.is_none());
         if is_deleted && !digest.as_ref().map_or(Ok(false), must_exist)? {
             return Ok(());
         }
-        // A node without connections lists what it has, as it serves the tags that it has.
+        // A node without connections may list its own copy of a repository, just as it serves the tags of that copy.
         let has_images = view.usage(repository)?.manifests > 0;
         drop(view);
         let lists_own_copy = name.is_none() && has_images;
@@ -182,7 +191,8 @@ impl NameResolver {
         !missing.is_empty()
     }
 
-    /// Whether a name is a blob of a spread repository, whose replica holders may be away although this node is not.
+    /// Whether a name is a blob that may be only on unreachable members, because the repository is spread: each replica
+    /// holder stores only a part of its blobs.
     pub(super) fn part_may_be_away(
         &self,
         repository: &RepositoryName,
@@ -194,7 +204,7 @@ impl NameResolver {
             && ledger::must_exist(&self.peers.registry, repository, digest)?)
     }
 
-    /// Whether this node has just connected, and asked fewer members than others know.
+    /// Whether this node has just connected, and has asked fewer members than the other members know of.
     pub(super) fn is_joining(&self, coverage: &Coverage) -> bool {
         let sessions =
             self.peers.discovery.select(|member| member.is_reachable().then_some(member.session_ms));
@@ -204,9 +214,10 @@ impl NameResolver {
             && joined_ms.is_none_or(|joined_ms| self.peers.runtime.clock.unix_ms() < joined_ms)
     }
 
-    /// Whether all replicas of something in a repository may be on members that are disconnected or `silent`: its
-    /// writer was lost before it replicated it, or the replica holders were lost together, before others could replace
-    /// them.
+    /// Whether all replicas of some content of a repository may be on members that are disconnected or `silent`.
+    ///
+    /// That happens if the writer was lost before replicating the content. It also happens if the replica holders were
+    /// lost together, before other members could replace them.
     pub(super) fn holders_may_be_away(
         &self,
         repository: &RepositoryName,
@@ -264,6 +275,7 @@ impl NameResolver {
             zone: &settings.zone,
             is_crowded: false,
         };
+        // This node counts as having always been present.
         let own = (!self.peers.is_cache()).then_some(Presence {
             candidate: own,
             met_ms: 0,

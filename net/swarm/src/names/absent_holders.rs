@@ -2,12 +2,15 @@
 //! from what this node already knows.
 //!
 //! A push is acknowledged once two members have it. So a read that misses one holder still sees it, and a read that
-//! misses two may not. With one server at each of two sites, for example, a line full of uploads makes the other server
-//! miss the time limit of the lookup, although it has the tag that was just pushed.
+//! misses two may not. With one server at each of two sites, for example, a network link that is saturated by uploads
+//! makes the other server miss the time limit of the lookup, although it has the tag that was just pushed.
 //!
 //! A lost holder is dialled before the lookup. After the lookup, the connected holders that were late are asked again
-//! with more patience, if the answers prove nothing without them or their line is known to be slow. What is still
-//! missing then makes the tag unconfirmed.
+//! with more patience, if the answers prove nothing without them or their link is known to be slow. If more than one
+//! holder is still missing then, the tag counts as unconfirmed.
+//!
+//! A *lookup* asks other members for changes of names (tags and digests). A *writer* is a member that is changing
+//! names, and a *lost* member is one that has recently become unreachable.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,10 +36,12 @@ pub(super) const READ_WITHIN: Duration = DOWN_AFTER;
 /// How long a push waits for a connected holder. The push then waits ten seconds for its second copy.
 pub(super) const ANNOUNCED_WITHIN: Duration = Duration::from_secs(12);
 
-/// A holder with a longer round trip is late because of its line, so it is waited for even beside other answers.
+/// A holder with a longer round trip is late because of its network link, so this node waits for it even if other
+/// holders have answered.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
 
-/// How long a member is not waited for again after a wait for it has timed out. It may still answer probes.
+/// After a wait for a member has timed out, this node does not wait for it again for this long. Such a member may still
+/// answer probes.
 const GIVEN_UP_FOR: Duration = Duration::from_secs(60);
 
 /// When this node last waited for each member in vain.
@@ -49,7 +54,8 @@ impl Default for GivenUp {
 }
 
 impl NameResolver {
-    /// Whether members decide what the names of a repository point to. Caches follow their registries.
+    /// Whether members decide what the names of a repository point to. Agents and mirrors only cache images, so their
+    /// upstream registries decide instead.
     fn has_holders(&self, repository: &RepositoryName) -> bool {
         !self.peers.sharing.settings.is_agent && !self.peers.registry.is_mirrored(repository)
     }
@@ -66,7 +72,8 @@ impl NameResolver {
         join_all(lost.iter().map(|member| self.peers.redial(member))).await;
     }
 
-    /// The holders as far as this node can tell without asking. After a restart, its directory is empty.
+    /// The holders as far as this node can tell without asking. It does not use its directory (the record of who has
+    /// which repository), which is empty after a restart.
     fn likely_holders(&self, repository: &RepositoryName, names: &[Reference]) -> BTreeSet<NodeId> {
         let mut holders = self.locator.replicas().confirmed_holders(repository);
         let copies = self.peers.sharing.settings.copies;
@@ -114,8 +121,8 @@ impl NameResolver {
         missing
     }
 
-    /// Asks the late holders until `deadline`, and decides whether the names are confirmed. `parameters` are those of
-    /// [`ChangesQuery`].
+    /// Asks the late holders until `deadline`, and decides whether the names are confirmed. `parameters` are the extra
+    /// query parameters of [`ChangesQuery`].
     pub(super) async fn await_late_holders(
         &self,
         repository: &RepositoryName,
@@ -124,6 +131,7 @@ impl NameResolver {
         deadline: Duration,
         lookup: &mut NameLookup,
     ) {
+        // Do not wait if another member has vouched for the result by passing on its lease.
         if lookup.found.is_passed_on || !self.has_holders(repository) {
             return;
         }

@@ -1,4 +1,7 @@
 //! Finds tags whose newest image may be only on a member that does not answer.
+//!
+//! A member (the *writer*) announces a change of a tag before making it. A *stamp* is the time of an event together
+//! with the member that caused it.
 
 use dockless_meta::{NodeId, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -9,9 +12,10 @@ use dockless_runtime::Lru;
 
 use super::NameResolver;
 
-/// How much the clocks of two members usually differ at most.
+/// The largest difference that is expected between the clocks of two members.
 const CLOCKS_DIFFER_MS: u64 = 1_000;
 
+/// The maximum number of remembered announcements.
 const REMEMBERED_MAX: usize = 10_000;
 
 /// A member has said that it is about to change a tag.
@@ -60,8 +64,8 @@ impl NameResolver {
         self.announcements.0.insert((repository.clone(), tag.clone()), announcement);
     }
 
-    /// Forgets an announcement once its member answers after its push has ended, because the push may have failed.
-    /// Otherwise records whether the member left the lookup unanswered.
+    /// Forgets an announcement if the writer has answered a lookup and is no longer pushing, because the push may have
+    /// failed. Otherwise records whether the member left the lookup unanswered.
     pub(super) fn update_announcement(&self, repository: &RepositoryName, tag: &Reference, found: &Findings) {
         let key = (repository.clone(), tag.clone());
         let Some(announcement) = self.announcements.0.get(&key) else { return };
@@ -86,7 +90,8 @@ impl NameResolver {
         latest: Stamp,
         image: &Digest,
     ) -> Option<Announcement> {
-        // A push that waits for a replica was not acknowledged if no other member has its tag.
+        // Ignore announcements if pushes wait for a second replica: a change that only the writer has was then never
+        // acknowledged. Also ignore them for an immutable tag.
         if self.peers.sharing.settings.required_copies() > 1
             || self.peers.registry.settings().storage.is_immutable(repository, tag)
         {
@@ -96,7 +101,8 @@ impl NameResolver {
         if announcement.image.as_ref() == Some(image) {
             return None;
         }
-        // On a slow line, an announcement can arrive after its change, or before the writer's previous change.
+        // Check that the announcement is for a change after `latest`. On a slow network, an announcement can arrive
+        // after the change that it announces, or before the writer's previous change.
         let is_same_writer = announcement.stamp.node == latest.node;
         let margin_ms = if is_same_writer { CLOCKS_DIFFER_MS } else { 0 };
         let is_for_another_image = is_same_writer && announcement.image.is_some();
@@ -118,6 +124,7 @@ impl NameResolver {
             let passed_ms = peers.runtime.clock.unix_ms().saturating_sub(time_ms);
             u128::from(passed_ms) >= peers.sharing.settings.absent_after.as_millis()
         };
+        // A writer announced a newer image and then stopped answering, so the newest image is not known.
         if let Some(announcement) = self.unfinished_change(repository, tag, change.stamp, &image)
             && let Some(writer) = peers.discovery.member(&announcement.stamp.node)
             && (announcement.is_unanswered || !peers.answers(&writer))
@@ -129,6 +136,7 @@ impl NameResolver {
                 is_overdue: is_long_ago(since_ms),
             });
         }
+        // Otherwise the newest image is known, but the member that set the tag may not be answering.
         let holder = peers.discovery.member(&change.stamp.node).filter(|member| !peers.answers(member))?;
         let is_overdue = !holder.connected && is_long_ago(holder.seen_ms);
         Some(AwaitedImage { newest: Some(image), holder: label(&holder), is_overdue })

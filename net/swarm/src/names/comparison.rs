@@ -1,5 +1,5 @@
-//! Compares the repositories that this node had before it joined (the brought ones) with those of its swarm, so that
-//! the join can report each tag that changes.
+//! Compares the *brought* repositories, which this node had before it joined, with the repositories of its swarm. The
+//! join can then report each tag that changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use futures_util::stream::{self, StreamExt as _};
 
 use super::NameResolver;
 
+/// The number of repositories that are compared at the same time.
 const AT_ONCE: usize = 8;
 
 /// The pauses between two rounds.
@@ -20,7 +21,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_s
 /// How long the lookup of another member waits for a comparison.
 const COMPARED_WITHIN: Duration = Duration::from_millis(400);
 
-/// The number of unshared repositories whose names are saved.
+/// The maximum number of uncompared repositories whose names are saved. With more, a restart compares all again.
 const SAVED_MAX: usize = 10_000;
 
 impl NameResolver {
@@ -43,11 +44,12 @@ impl NameResolver {
                     clock.sleep(JOINED_WITHIN / 20).await;
                 }
             }
-            // A change or the time limit both start the next round.
+            // Start the next round when the membership changes or the back-off expires.
             let _ = timeout(clock, backoff.next_delay(&*peers.runtime.entropy), membership.changed()).await;
         }
     }
 
+    /// Runs one round, and saves what remains. Only a final round removes repositories from the list.
     async fn compare_all(&self, is_final: bool) {
         let join = &self.peers.join;
         let sharing = &self.peers.sharing;
@@ -75,7 +77,8 @@ impl NameResolver {
         }
     }
 
-    /// Returns whether all members that may have names of a repository have answered.
+    /// Merges the swarm's tags, which records the tags that change. Returns whether all members that may have tags or
+    /// digests of a repository have answered.
     async fn compare(&self, repository: &RepositoryName) -> bool {
         let lookup = self.read_names(repository, None).await;
         if lookup.freshness == Freshness::Current
@@ -86,9 +89,10 @@ impl NameResolver {
         lookup.is_complete()
     }
 
-    /// Compares a brought repository before this node answers a lookup of it. A member that took this node's tag first
-    /// would hide that the swarm had another image.
+    /// Compares a brought repository before this node answers a lookup of it. Otherwise the asking member could adopt
+    /// this node's tag first, which would hide that the swarm had another image under the tag.
     pub(crate) async fn compare_before_answering(&self, repository: &RepositoryName) {
+        // `false` means that no member has been asked about the repository yet.
         if self.peers.join.brought().get(repository) == Some(&false) {
             // Limit the wait: the member may be waiting for this node in the same way.
             let _ = timeout(&*self.peers.runtime.clock, COMPARED_WITHIN, self.compare(repository)).await;

@@ -1,7 +1,7 @@
 //! Decides whether a lookup has found all names (tags and digests) of a repository.
 //!
-//! The list is complete if one replica holder has contributed. So no list is refused while fewer than `swarm.copies`
-//! members are lost.
+//! The list is complete if one replica holder (a member chosen to store the repository) has contributed. So no list is
+//! refused while fewer than `swarm.copies` members are lost.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use dockless_registry::NamesError;
 use super::{NameLookup, NameResolver};
 
 impl NameResolver {
-    /// Why a list that rests on a lookup may be incomplete. The `failed` members have not sent their part of it.
+    /// Returns why the list from a lookup may be incomplete, or `None` if it is complete. The `failed` members have not
+    /// sent their part of it.
     pub(super) fn gap_in(
         &self,
         repository: &RepositoryName,
@@ -25,14 +26,17 @@ impl NameResolver {
             return None;
         }
         let has_replica = self.locator.has_replica(repository);
+        // No other member has answered.
         if !self.is_answered(coverage) {
             let is_cut_off = has_replica && found.answered.is_empty();
             return Some(if is_cut_off { Gap::CutOff } else { Gap::Doubt(NamesError::NotConnected) });
         }
+        // A node that has just connected may not have met the replica holders yet.
         if !has_replica && found.holders.is_empty() && self.is_joining(coverage) {
             return Some(Gap::Doubt(NamesError::NotConnected));
         }
-        // The replica holders may not have the last push of a member that still counts as connected.
+        // Check for a connected member that is changing the repository and has not answered. The replica holders may
+        // not have its last push yet.
         let lacks_writer = found
             .writers
             .iter()

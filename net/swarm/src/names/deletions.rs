@@ -1,4 +1,6 @@
 //! Announces deleted manifests and blobs to other members: `/peer/v1/deletions`.
+//!
+//! A *tombstone* is the record of a deletion. The *holders* of a repository are the members that have it.
 
 use std::sync::Arc;
 
@@ -30,7 +32,7 @@ impl NameResolver {
             let (late, prompt): (Vec<_>, Vec<_>) =
                 members.iter().partition(|member| silent.contains(&member.node));
             resolver.send_tombstones(&prompt, &repository, &tombstones).await;
-            // The client may be gone.
+            // Let the caller return before the silent members are told. Sending fails only if the client is gone.
             let _ = done.send(());
             resolver.send_tombstones(&late, &repository, &tombstones).await;
         });
@@ -38,6 +40,7 @@ impl NameResolver {
         let _ = announced.await;
     }
 
+    /// Ends this node's announced change of a repository, and returns the tombstones of the digests that it deleted.
     fn take_tombstones(&self, repository: &RepositoryName) -> Vec<NameChange> {
         let Ok(view) = self.peers.registry.stored().view() else { return Vec::new() };
         let tombstone = |digest: &Digest| {
@@ -65,8 +68,9 @@ impl NameResolver {
             sending.push(async move {
                 match self.peers.client.ask(&member.node, request.clone(), LOOKUP_ANSWER_MAX).await {
                     Ok(None) => {
-                        // An earlier release lacks this endpoint, but asks for the changes after this notice. If the
-                        // notice fails, it learns of them later.
+                        // The member runs an earlier release without this endpoint. Send it a `changing` notice
+                        // instead, which makes it ask for the changes. If the notice fails, the member learns of the
+                        // deletions later.
                         let query = ChangesQuery { names: Some(names), since: None, parameters: "&changing" };
                         let _ = self.peers.changes_of(member, repository, query, LOOKUP_ANSWER_MAX).await;
                     }
@@ -89,6 +93,7 @@ impl NameResolver {
             return Ok(Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid list of deletions"));
         };
         let is_here = self.peers.registry.stored().view()?.repository_exists(repository)?;
+        // Keep the tombstones only if this node has the repository, or is receiving a replica of it.
         if is_here || !self.locator.replicas().senders(repository).is_empty() {
             let mut tombstones = self.peers.accepted(&self.peers.member(sender), repository, changes);
             tombstones.retain(|change| change.target.is_none());

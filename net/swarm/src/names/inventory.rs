@@ -1,4 +1,5 @@
-//! Lists the manifests or blobs that other members store in a repository, so that all of it can be deleted or copied.
+//! Lists the manifests or blobs that other members store in a repository, so that the whole repository can be deleted
+//! or copied.
 
 use std::collections::BTreeSet;
 
@@ -44,6 +45,7 @@ impl NameResolver {
             .await
     }
 
+    /// Reads the digests that one member lists at `path`.
     async fn list_at(&self, member: &NodeId, path: &str, pages: Pages) -> Result<Vec<Digest>, PeerError> {
         let mut found = Vec::new();
         let mut target = path.to_owned();
@@ -57,13 +59,15 @@ impl NameResolver {
         Ok(found)
     }
 
+    /// Combines the lists of several members. Fails if the repository has replica holders (members chosen to store it),
+    /// none of them answers, and this node has no replica either.
     async fn list_at_members(
         &self,
         repository: &RepositoryName,
         path: &str,
         pages: Pages,
     ) -> Result<Vec<Digest>, NamesError> {
-        let needed = self.locator.replica_holders(repository).await;
+        let replica_holders = self.locator.replica_holders(repository).await;
         let mut members = self.members_around(repository).await;
         let silent = self.peers.statuses.silent();
         members.retain(|member| {
@@ -74,12 +78,12 @@ impl NameResolver {
         let mut has_replica = self.locator.has_replica(repository);
         for (member, answer) in members.iter().zip(join_all(asking).await) {
             if let Ok(digests) = answer {
-                has_replica |= needed.contains(&member.node);
+                has_replica |= replica_holders.contains(&member.node);
                 found.extend(digests);
             }
         }
-        // The other holders get the deletions as they get all changes.
-        if has_replica || needed.is_empty() {
+        // One replica is enough, because deletions reach the other replica holders like any other change.
+        if has_replica || replica_holders.is_empty() {
             Ok(found.into_iter().collect())
         } else {
             Err(NamesError::ListersUnreachable)

@@ -1,5 +1,5 @@
-//! This node's leases on hot tags, which many members read. While a lease holds, the node answers for the tag without
-//! asking other members.
+//! This node's leases on hot tags, meaning tags that many members read. While a lease holds, the node answers for the
+//! tag without asking other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Leases {
         change(&mut self.0.get_or_insert_with(&(repository.clone(), name.clone()), 0, Arc::default).lock())
     }
 
-    /// How much longer the ledger of this node is known to be current for a tag.
+    /// The time left on the lease for a tag. For this long, this node's record of the tag is known to be current.
     pub(crate) fn left(
         &self,
         repository: &RepositoryName,
@@ -49,7 +49,8 @@ impl Leases {
         self.find(repository, name)?.left(now)
     }
 
-    /// Extends the lease on a tag with the result of a lookup whose changes are merged.
+    /// Extends the lease on a tag with the result of a lookup that started at `begun`. The changes that the lookup
+    /// found must already be merged.
     pub(crate) fn extend(
         &self,
         repository: &RepositoryName,
@@ -64,18 +65,22 @@ impl Leases {
 }
 
 impl NameResolver {
-    /// The lease that this node passes on to a reader. With many readers, this node gets or renews the lease in the
-    /// background, so that no member waits for another on behalf of a third.
+    /// Returns the time left on this node's lease, to pass it on to a member that reads the tag.
+    ///
+    /// If there are many readers, this node also gets or renews its lease. It does so in the background, so that the
+    /// reader never waits for a request to a third member.
     pub(super) fn lease_for_reader(
         self: &Arc<Self>,
         repository: &RepositoryName,
         name: &Reference,
         reader: Leasing,
     ) -> Option<Duration> {
-        // A mirror does not merge what other members know.
+        // A mirror has no lease to pass on, because it does not merge what other members know.
         if self.peers.registry.is_mirrored(repository) {
             return None;
         }
+        // Members and repositories have positions in one key space. Leases are renewed from the members that store the
+        // repository, or from members that are closer to the repository.
         let key = position(repository);
         let now = self.peers.runtime.clock.monotonic();
         let distance = key.distance(self.peers.position);

@@ -1,6 +1,7 @@
 //! Finds blobs that were uploaded to other members: `/peer/v1/links`.
 //!
-//! No directory knows of a blob before a manifest references it. The members behind one load balancer are near each
+//! A *link* records that a repository contains a blob. The usual lookup of a repository's holders (the members that
+//! have it) cannot find a blob until a manifest references the blob. The members behind one load balancer are near each
 //! other, so the nearest members are asked.
 
 use dockless_oci::{Digest, RepositoryName};
@@ -47,7 +48,7 @@ impl NameResolver {
         join_all(asking).await.into_iter().flat_map(|(_, links)| links).collect()
     }
 
-    /// A near member that has a blob in a repository, and its size.
+    /// Finds a near member that has a blob in a repository. Returns the member and the size of the blob.
     pub(crate) async fn find_uploader(
         &self,
         repository: &RepositoryName,
@@ -64,6 +65,7 @@ impl NameResolver {
         None
     }
 
+    /// Asks one member for its links to a blob. A silent or failing member counts as having none.
     async fn links_on(
         &self,
         member: Member,

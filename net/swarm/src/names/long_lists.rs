@@ -14,10 +14,10 @@ use dockless_transport::Member;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-/// Lists that are read at the same time; others wait.
+/// The number of lists that are read at the same time. Further lists wait.
 const AT_ONCE: usize = 4;
 
-/// The maximum number of running and waiting lists. A later lookup starts the others.
+/// The maximum number of running and waiting lists. Lists beyond this limit are left to a later lookup.
 const LISTS_MAX: usize = 1_000;
 
 /// How long a member may take for one page, with retries.
@@ -32,12 +32,12 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Becomes true when a list is complete, and is closed when its job has ended.
 type Completion = watch::Receiver<bool>;
 
-/// How the lists of a lookup have ended.
+/// The outcome of reading the lists that a lookup needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
-    /// All were read after the lookup.
+    /// All lists were read after the lookup began.
     Complete,
-    /// One list began before the lookup, and may lack the latest changes.
+    /// A job was already reading one list before the lookup, so that list may lack the latest changes.
     Earlier,
     /// One list is still being read, or has failed.
     Unfinished,
@@ -46,6 +46,7 @@ pub(super) enum Arrival {
 /// The running jobs, by repository and member.
 pub(super) struct LongLists {
     peers: Arc<Peers>,
+    /// The position in each member's log of changes up to which this node has merged them.
     merged: Arc<Positions>,
     running: Mutex<HashMap<(RepositoryName, NodeId), Completion>>,
     permits: Semaphore,
@@ -56,8 +57,10 @@ impl LongLists {
         Arc::new(Self { peers, merged, running: Mutex::default(), permits: Semaphore::new(AT_ONCE) })
     }
 
-    /// Begins to read the lists of members, unless that is under way. With `is_full`, also reads the names that were
-    /// merged before. Returns the `Arrival` that applies once the lists are complete, and a `Completion` for each.
+    /// Begins to read the lists of members, except those that are already being read. With `is_full`, also reads the
+    /// names that were merged before.
+    ///
+    /// Returns the `Arrival` that applies once the lists are complete, and a `Completion` for each.
     pub(super) fn start(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -67,6 +70,7 @@ impl LongLists {
         let mut arrival = Arrival::Complete;
         let mut lists = Vec::new();
         let mut running = self.running.lock();
+        // Forget the jobs that have ended, whose channels are closed.
         running.retain(|_, list| list.has_changed().is_ok());
         for member in members {
             let key = (repository.clone(), member.node);
@@ -148,6 +152,7 @@ impl LongLists {
                 Err(error) => return Err(error.into()),
             };
             if after.is_none() {
+                // Keep the position of the first page, so that changes made during the job are requested again later.
                 position = page.position;
             }
             let count = page.changes.len();

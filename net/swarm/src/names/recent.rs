@@ -24,17 +24,19 @@ pub(super) struct RecentQueries(Mutex<Memory>);
 
 #[derive(Default)]
 struct Memory {
-    /// When members were asked about a name, or about all names of a repository, and whether they answered.
+    /// When members were asked about a name, or about all names of a repository, and whether they answered. The key has
+    /// `None` for all names.
     answered: HashMap<(RepositoryName, Option<Reference>), (Duration, Freshness)>,
     /// Names that another member is about to change, and when it announced that.
     expected: HashMap<(RepositoryName, Reference), Duration>,
-    /// When this node last announced a change that is not done yet.
+    /// For each repository, when this node last announced a change that is not done yet.
     pushing: HashMap<RepositoryName, Duration>,
     /// Manifests that this node may be about to delete, and when it announced that.
     deleting: BTreeMap<(RepositoryName, Digest), Duration>,
 }
 
 impl RecentQueries {
+    /// Returns the cached result for `names` (`None` means all names), if each name was looked up recently.
     pub(super) fn fresh(
         &self,
         repository: &RepositoryName,
@@ -81,6 +83,7 @@ impl RecentQueries {
             Reference::Digest(digest) => Some(((repository.clone(), digest.clone()), now)),
             Reference::Tag(_) => None,
         };
+        // A change that names only digests, and no tag, may be a deletion.
         if let Some(digests) = names.iter().map(digest).collect::<Option<Vec<_>>>() {
             memory.deleting.retain(|_, at| now < *at + PUSHING_FOR);
             memory.deleting.extend(digests);
@@ -100,15 +103,15 @@ impl RecentQueries {
         done.map(|((_, digest), _)| digest).collect()
     }
 
-    /// Whether a manifest is being pushed to this node, whose layers may have been uploaded to any member.
+    /// Whether a manifest is being pushed to this node. The manifest's layers may have been uploaded to any member.
     pub(super) fn is_pushing(&self, repository: &RepositoryName, now: Duration) -> bool {
         self.0.lock().pushing.get(repository).is_some_and(|at| now < *at + PUSHING_FOR)
     }
 
-    /// Records that another member is about to change a name, and may not send the result.
+    /// Records that another member is about to change a name. That member might not report the result.
     pub(super) fn expect(&self, repository: &RepositoryName, name: &Reference, now: Duration) {
         let mut memory = self.0.lock();
-        // If there are too many, this node learns of the rest later, like nodes that were away.
+        // Drop announcements beyond the limit. This node learns of those changes later, as it does after being offline.
         if memory.expected.len() < REMEMBERED_MAX {
             memory.expected.insert((repository.clone(), name.clone()), now);
         }

@@ -1,4 +1,7 @@
 //! Fetches the referrers of a manifest from other members.
+//!
+//! Referrers are the manifests, such as signatures, that name another manifest as their *subject*. A *gap* is a reason
+//! why the list of referrers may be incomplete.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,13 +18,13 @@ use http::{StatusCode, header};
 
 use super::{NameLookup, NameResolver};
 
-/// The maximum number of pages in the list of one member. Each has some thousand referrers.
+/// The maximum number of pages in the list of one member. Each page has a few thousand referrers.
 const PAGES_MAX: usize = 10;
 
-/// Referrers that are copied at the same time.
+/// The number of referrers that are copied at the same time.
 const AT_ONCE: usize = 8;
 
-/// How long listing referrers waits for them to be copied. The next request continues.
+/// How long a request for the list waits for the referrers to be copied. The next request copies the rest.
 const REFERRERS_WITHIN: Duration = Duration::from_secs(5);
 
 impl NameResolver {
@@ -45,6 +48,7 @@ impl NameResolver {
             members.iter().map(|member| self.referrers_on(member.node, repository, subject)).collect();
         let mut found = BTreeSet::new();
         let mut failed = BTreeSet::new();
+        // Whether a member has answered 503, because a registry from which it gets referrers is down.
         let mut is_source_down = false;
         for (member, listed) in members.iter().zip(join_all(asking).await) {
             match listed {
@@ -64,7 +68,8 @@ impl NameResolver {
         let gap = match &copied {
             Err(error) => Some(Gap::Doubt(error.clone())),
             Ok(()) if may_be_hidden => Some(Gap::Doubt(NamesError::ListersUnreachable)),
-            // The doubt may concern only the subject: members without a replica do not know that its push has ended.
+            // Check again with a lookup of the whole repository. The doubt may concern only the subject, because
+            // members without a replica do not know that the push of the subject has ended.
             Ok(()) if lookup.coverage.holders_away => {
                 self.gap_in(repository, &Box::pin(self.read_names(repository, None)).await, &failed)
             }
@@ -75,7 +80,8 @@ impl NameResolver {
             self.peers.note_gap(ListOf::Referrers(repository.clone(), subject.clone()), gap);
         }
         copied?;
-        // An image that was not pushed to the swarm may come from the registry beside that member.
+        // A registry that is down causes an error only if the subject was not pushed to the swarm, because the subject
+        // may then come from that registry.
         if may_be_hidden
             || (is_source_down && ledger::is_only_cached(&self.peers.registry, repository, subject)?)
         {

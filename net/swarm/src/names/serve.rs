@@ -1,4 +1,8 @@
 //! Answers the lookups of other members with the changes of names (tags and digests) that this node knows.
+//!
+//! The *ledger* is this node's metadata store, and a *position* in a request or response is an index into its log. The
+//! *directory* tracks which members have, read or change a repository. A *lease* lets a member answer for a tag without
+//! a lookup for a while.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,9 +35,12 @@ impl NameResolver {
             .collect();
         let asker = self.peers.member(node);
         let after = request.get("after").and_then(|after| Reference::parse(after).ok());
+        // The `lookup` parameter states the purpose of the request. It counts only for the first page.
         let lookup = if after.is_none() { request.get("lookup") } else { None };
-        // Consult the directory and the lease before reading the ledger, so that no change falls between them.
+        // Consult the directory and the lease before reading the ledger, so that a concurrent change shows up in at
+        // least one of them.
         let mut entry = lookup.map(|_| self.locator.entry_for(&asker, repository, request));
+        // With `changing`, the asking member announces that it is about to change these names.
         if request.get("changing").is_some() {
             if entry.is_none() {
                 self.locator.consult(
@@ -44,6 +51,7 @@ impl NameResolver {
             }
             self.note_announcement(*node, repository, &names);
         }
+        // For a single name, add who has announced a change of it, and a lease if one was requested.
         if let (Some(entry), [name]) = (&mut entry, &names[..]) {
             entry.announced_by = self.writer_of(repository, name).map(|writer| writer.to_string());
             if lookup == Some("read") {
@@ -70,6 +78,7 @@ impl NameResolver {
 
         // Read the changes: those since a position, a page of all, or those of the requested names.
         let view = self.peers.registry.stored().view()?;
+        // The purposes `locate` and `register` need only the directory entry, and no changes.
         let reads_names = !matches!(lookup, Some("locate" | "register"));
         let changed = match &names[..] {
             [] if reads_names => changed_since(&self.peers.registry, &view, repository, request)?,
@@ -89,10 +98,12 @@ impl NameResolver {
         };
         changes.retain(|change| is_wanted(&change.name));
         if !compat::takes_offers(&asker) {
+            // A member of protocol 1 also needs the changes of the manifests that the tags point to.
             protocol1::add_targets(&view, repository, &mut changes)?;
         }
 
-        // Tell the member what this node may not know yet.
+        // Tell the member why the answer may be incomplete: other members are changing the repository, or the members
+        // that store it are away.
         let mut writers = if entry.is_none() { self.locator.writers(repository) } else { BTreeSet::new() };
         writers.retain(|writer| self.peers.member(writer).is_reachable());
         let is_here = match (&names[..], changes.first().and_then(|change| change.target.as_ref())) {
@@ -127,8 +138,9 @@ impl NameResolver {
             if let Reference::Tag(_) = name {
                 self.note_announced_tag(node, repository, name, names);
             }
-            // A manifest that comes with a tag is not being deleted. With replication, the holders of a tag get its
-            // changes anyway.
+            // Decide whether to look up the result of the change later. A digest needs that only if it comes without a
+            // tag, because it may then be a deletion. A tag needs it only without replication, which would deliver the
+            // change anyway.
             let is_expected = match name {
                 Reference::Digest(_) => names.iter().all(|name| matches!(name, Reference::Digest(_))),
                 Reference::Tag(_) => self.peers.sharing.settings.copies == 1,

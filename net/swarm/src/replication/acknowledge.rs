@@ -11,9 +11,10 @@ use dockless_transport::Member;
 
 use super::{RETRY_MIN, Replication};
 
-/// How long a push waits for `swarm.acknowledge` replicas, and how long if a member is still copying. Many proxies give
-/// up after a minute, and would hide the reason.
+/// How long a push waits for `swarm.acknowledge` replicas. Many proxies give up after a minute, and would hide the
+/// reason.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(50);
+/// The maximum total wait, which applies while a member keeps reporting that it is still copying.
 const ACKNOWLEDGED_WHILE_COPYING: Duration = Duration::from_secs(600);
 
 /// How long a push waits for a second copy if `swarm.acknowledge` is not set. Clients give up after 30 seconds.
@@ -37,7 +38,7 @@ impl Replication {
         let index = self.peers.registry.stored().view()?.index();
         self.state.tracker.lock().note_change(repository, index, Duration::ZERO);
         self.state.progress.send_replace(());
-        // The replica of a node that is leaving is not enough, and that of a cache does not count.
+        // The replica of a node that is leaving is not enough, and the replica of a cache node does not count.
         let own = usize::from(!self.peers.is_cache());
         let wanted = required.max(own + usize::from(self.state.is_leaving()));
         if wanted > own {
@@ -54,6 +55,8 @@ impl Replication {
         self.peers.known_storage_members() > 1 || self.peers.join.record().is_filling
     }
 
+    /// Waits until `wanted` nodes have the changes up to `index` in this node's log. `own` is 1 if this node's replica
+    /// counts, and otherwise 0.
     async fn require_copies(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -70,7 +73,8 @@ impl Replication {
                 let mut tracker = self.state.tracker.lock();
                 let tracked = tracker.repositories.entry(repository.clone()).or_default();
                 let others = tracked.fewest_replicas(&members, index, Member::is_reachable);
-                // A cache owes nothing if the request has changed nothing.
+                // A repository is exempt if this node is a cache and has changed nothing in it. No copies are needed
+                // then.
                 let copies = if tracked.is_exempt { wanted } else { own + others };
                 (copies, tracked.copying_at, tracked.problem())
             };
@@ -89,7 +93,7 @@ impl Replication {
         }
     }
 
-    /// Waits for one other member, as long as one may confirm the change soon.
+    /// Waits until one other member confirms the change. Gives up early if no confirmation can be expected soon.
     async fn await_second_copy(self: &Arc<Self>, repository: &RepositoryName, index: u64) -> Copies {
         let clock = &*self.peers.runtime.clock;
         let until = clock.monotonic() + SECOND_COPY_WITHIN;
@@ -115,7 +119,7 @@ impl Replication {
                 }
             }
             self.replicate(repository, &members);
-            // Progress or the time limit both start the next round.
+            // Check again when replication makes progress or the timeout expires.
             let _ = timeout(clock, RETRY_MIN, progress.changed()).await;
         }
     }

@@ -1,4 +1,7 @@
 //! Counts the confirmed replicas of this node's repositories, and lists the repositories that have too few.
+//!
+//! The *replica holders* are the members chosen to store a repository. A *spread* repository has its blobs divided into
+//! *parts* (or shares) with different holders. The *ledger* is this node's metadata store.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +15,7 @@ use dockless_transport::Member;
 use super::Replication;
 use super::tracker::Tracked;
 
-/// The number of names that are searched for a deletion, in a repository of which this node has no manifest.
+/// The maximum number of tags and digests that `keeps_deletions` searches for a deletion.
 const SEARCHED_MAX: usize = 1_000;
 
 /// A repository with fewer than `swarm.copies` whole replicas on members that answer.
@@ -26,16 +29,17 @@ pub(crate) struct UnderReplicated {
     pub(crate) problem: Option<String>,
 }
 
-/// The confirmed replicas of a repository, or of its part with the fewest.
+/// The confirmed replicas of a repository, or, if it is spread, of the part that has the fewest replicas.
 #[derive(Clone, Copy)]
 pub(crate) struct Replicas {
     /// The complete replicas, including those on members that are away for less than `swarm.absent_after`.
     pub(crate) whole: usize,
     /// The complete replicas on this node and on members that answer.
     pub(crate) answering: usize,
-    /// The other members that have all that this node has, and how many of them answer. Layers that this node lacks may
-    /// be missing there too.
+    /// The number of other members that have everything that this node has. Layers that this node lacks may be missing
+    /// there too.
     pub(crate) others: usize,
+    /// How many of the `others` answer.
     pub(crate) others_answering: usize,
 }
 
@@ -51,8 +55,8 @@ impl Replicas {
 }
 
 impl Replication {
-    /// The repositories with too few replicas. With `answered`, only these other members count as answering, and the
-    /// ledger is searched for repositories that have become shared.
+    /// The repositories with too few replicas. If `answered` is given, only the members in it count as answering, and
+    /// the ledger is also searched for repositories that have become shared.
     pub(crate) fn under_replicated(
         &self,
         answered: Option<&BTreeSet<NodeId>>,
@@ -68,6 +72,7 @@ impl Replication {
         for (repository, tracked) in &self.state.tracker.lock().repositories {
             let confirmed = tracked.confirmed(&members, tracked.changed, Parts::NONE);
             let mut once_lacking = confirmed.flat_map(|(_, confirmation)| &confirmation.lacking_here);
+            // Find a layer that this node should hold and still lacks, although another member has confirmed it.
             let lacking = if tracked.is_holder && tracked.own_parts.is_none() {
                 once_lacking.find(|blob| self.lacks(&view, repository, blob))
             } else {
@@ -103,6 +108,7 @@ impl Replication {
         Ok(missing)
     }
 
+    /// Counts the replicas of one `share` of a repository. `lacks_layer` says that this node's replica lacks a layer.
     fn count(
         &self,
         repository: &RepositoryName,
@@ -115,7 +121,8 @@ impl Replication {
         let confirmed = Vec::from_iter(tracked.confirmed(members, tracked.changed, share));
         let whole = || confirmed.iter().filter(|(_, confirmation)| confirmation.incomplete.is_empty());
         let is_complete = || !lacks_layer && self.state.senders(repository).is_empty();
-        // A node that is no replica holder may have pulled only some layers.
+        // Decide whether this node's own copy is complete. A node that is not a replica holder may have pulled only
+        // some layers.
         let is_whole_here = whole().count() == confirmed.len()
             && match tracked.own_parts {
                 Some(parts) => parts.contains(share) && is_complete(),
@@ -130,8 +137,10 @@ impl Replication {
         }
     }
 
-    /// Whether a repository without a manifest here has deletions that need replicas. Without the deletions, an absent
-    /// member would bring the images back. A node that has only listed the tags of a repository keeps none.
+    /// Whether a repository without a manifest here has deletions that need replicas.
+    ///
+    /// Without the deletions, an absent member would bring the images back. A node that has only listed the tags of a
+    /// repository has no deletions to replicate.
     pub(super) fn keeps_deletions(&self, view: &View, repository: &RepositoryName) -> Result<bool, Error> {
         if view.usage(repository)?.tags > 0 && !self.locator.is_author(repository) {
             return Ok(false);

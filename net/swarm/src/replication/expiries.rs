@@ -1,8 +1,8 @@
 //! Limits how long manifests without a tag are replicated.
 //!
-//! Garbage collection counts a replica's lifetime from the time it was copied. If a replica were offered for that long
-//! too, members would return an expired image to each other for ever. So a replica is only offered as long as its
-//! original, unless it is used.
+//! Garbage collection counts a replica's lifetime from the time it was copied. If a replica were offered to other
+//! members for that whole lifetime, members would return an expired image to each other for ever. So a replica is only
+//! offered as long as its original, unless it is used.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,16 +16,18 @@ use serde::{Deserialize, Serialize};
 
 use super::Replication;
 
-/// The maximum number of entries, which fit in a state file. Further replicas are offered for their own lifetime.
+/// The maximum number of entries in `Expiries`, chosen so that they fit in a state file. Further replicas are offered
+/// for their own lifetime.
 const EXPIRIES_MAX: usize = 8_000;
 
-/// A replica that outlives its original by less than this needs no entry, like those made right after a push.
+/// A replica needs no entry if it outlives its original by less than this. That is true of replicas made right after a
+/// push.
 const NEGLIGIBLE: Duration = Duration::from_secs(2);
 
 /// The expiry of the originals, by `REPOSITORY@DIGEST`.
 pub(crate) type Expiries = BTreeMap<String, Expiry>;
 
-/// Times in milliseconds since 1970.
+/// When a replica was copied, and when its original expires, both in milliseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Expiry {
     copied_ms: u64,
@@ -33,7 +35,8 @@ pub(crate) struct Expiry {
 }
 
 impl Replication {
-    /// A manifest as it is offered; `None` if this node does not have it, or it has expired.
+    /// Describes a manifest and its remaining lifetime for an offer to another member; `None` if this node does not
+    /// have it, or it has expired.
     pub(crate) fn offer_of(
         &self,
         view: &View,
@@ -95,7 +98,8 @@ impl Replication {
         }
         let now_ms = self.peers.runtime.clock.unix_ms();
         let mut expiries = self.expiries.lock();
-        // The rules of other repositories may keep their replicas for longer.
+        // Drop the entries whose replicas have expired too. Use the longer lifetime, because the rules of other
+        // repositories may keep their replicas for longer.
         let longest = lifetime.max(registry.settings().storage.gc_untagged_after.unwrap_or_default());
         expiries.retain(|_, expiry| {
             now_ms < expiry.until_ms

@@ -1,5 +1,9 @@
 //! Offers the content of a repository to a member, and compares the member's receipts (lists of what it has stored)
 //! with what this node has.
+//!
+//! An *offer* asks the member to copy manifests with their blobs, and changes of *names* (tags and digests). The
+//! *ledger* is this node's metadata store. A *spread* repository has its blobs divided into *parts*, which different
+//! members store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,19 +29,21 @@ use crate::protocol1;
 /// The time limit for a response. A member that is still copying says so after five seconds.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(15);
 
-/// The number of manifests or names in one offer: at most some 300 KiB.
+/// The maximum number of manifests or names in one offer, which keeps the offer to about 300 KiB.
 pub(super) const BATCH: usize = 200;
 
-/// The number of blobs from which an offer takes no further manifest, which limits the size of its receipt.
+/// Once the manifests of an offer have this many blobs, no further manifest is added. This limits the size of the
+/// receipt.
 const BLOBS_MAX: usize = 10_000;
 
 /// The maximum length of a problem that a member reports.
 const PROBLEM_CHARS_MAX: usize = 300;
 
 impl Replication {
-    /// Makes a member copy what this node has of a repository. If the repository is spread, only the blobs in `parts`
-    /// are copied. With an `earlier` confirmation, offers only the changes since then; otherwise offers the differences
-    /// between the two replicas.
+    /// Makes a member copy what this node has of a repository.
+    ///
+    /// If the repository is spread, only the blobs in `parts` are copied. With an `earlier` confirmation, offers only
+    /// the changes since then; otherwise offers the differences between the two replicas.
     pub(super) async fn replicate_to(
         &self,
         member: &Member,
@@ -45,7 +51,8 @@ impl Replication {
         parts: Option<Parts>,
         earlier: Option<Confirmation>,
     ) -> Result<Confirmation, ReplicationError> {
-        // An idle member may have restarted, or have other rules by now.
+        // Connect to get the member's current description: an idle member may have restarted, or have other rules by
+        // now.
         let reached = self.peers.discovery.reach(&member.node).await;
         let member = &reached.ok_or(PeerError::NotConnected)?;
         if member.is_cache || !self.peers.sharing.may_read(Some(member), repository) {
@@ -55,12 +62,15 @@ impl Replication {
             return Err(ReplicationError::PartsUnsupported);
         }
         let now = self.peers.runtime.clock.monotonic();
+        // Use the earlier confirmation only if it is recent, covers the parts, and is from the member's current
+        // session. With index 0, `covers` checks only the session.
         let earlier = earlier.filter(|confirmation| {
             confirmation.covers(member, 0)
                 && confirmation.parts().contains(parts.unwrap_or(Parts::ALL))
                 && now < confirmation.full_at + CONFIRMED_EVERY
         });
-        // What changes here during the comparison is in no bucket, and is offered afterwards.
+        // Note the ledger index before comparing the replicas. The comparison can miss changes made while it runs, so
+        // these are offered afterwards.
         let compared_at = self.peers.registry.stored().view()?.index();
         let mut differences = Differences::all();
         if earlier.is_none() {
@@ -112,7 +122,8 @@ impl Replication {
             let request = protocol1::copy_request(repository);
             self.poll(member, repository, request, protocol1::COPY_ANSWER_MAX).await?;
         }
-        // Content goes first, so that a tag does not move to an image that is lost if this node fails now.
+        // Offer the manifests before the names, so that a tag does not move to an image that is lost if this node fails
+        // now.
         if let Some((manifests, changes)) = changed {
             self.offer_manifests(member, repository, &manifests, &mut confirmation).await?;
             self.offer_names(member, repository, &changes, parts).await?;
@@ -145,7 +156,7 @@ impl Replication {
             let view = self.peers.registry.stored().view()?;
             let (mut page, next) = view.changes(repository, after.as_ref(), BATCH)?;
             page.retain(|change| is_due(&change.name));
-            // The page may have tags that were pushed during this offer.
+            // The page may have tags that were pushed during this offer, so offer their manifests first.
             let later = view.names_since(repository, offered_index, CHANGED_MAX)?.unwrap_or_default();
             let manifests = images_of(&view, repository, &later, BTreeSet::new())?;
             offered_index = view.index();
@@ -200,7 +211,7 @@ impl Replication {
                 let Some(offered) = self.offer_of(&view, repository, digest)? else { continue };
                 manifests.push(offered);
                 blobs += blobs_of(&view, repository, digest)?.len();
-                // The time of its push overrides an earlier deletion.
+                // Include the record of the manifest's push, whose time overrides an earlier deletion.
                 changes.extend(view.change(repository, &Reference::Digest(digest.clone()))?);
             }
             drop(view);
@@ -215,6 +226,7 @@ impl Replication {
                 self.require_manifest(repository, &digest, &receipt)?;
                 let blobs =
                     blobs_in(&self.peers.registry.stored().view()?, repository, &digest, confirmation.parts)?;
+                // Note the blobs that the member has and this node lacks.
                 for blob in blobs.intersection(&receipt.blobs) {
                     if confirmation.lacking_here.len() < BATCH
                         && self.lacks(&self.peers.registry.stored().view()?, repository, blob)
@@ -222,6 +234,7 @@ impl Replication {
                         confirmation.lacking_here.insert(blob.clone());
                     }
                 }
+                // A blob that the member lacks is an error if this node has it. Otherwise the image is incomplete.
                 for blob in blobs.difference(&receipt.blobs) {
                     if self.peers.registry.replicas().stores_blob(repository, blob).await? {
                         return Err(unconfirmed(blob, &receipt));
@@ -237,9 +250,10 @@ impl Replication {
         }
     }
 
-    /// Whether a blob that a manifest lacks was garbage-collected with a deleted image. A node can receive a manifest,
-    /// by a pull or an offer, without ever learning of the tag or index whose deletion released it. No complete replica
-    /// of such a manifest can be made.
+    /// Whether a blob that a manifest lacks was garbage-collected with a deleted image.
+    ///
+    /// A node can receive a manifest by a pull or an offer, and never learn that the tag or index which kept the
+    /// manifest was deleted. No complete replica of such a manifest can be made.
     async fn was_collected(
         &self,
         repository: &RepositoryName,
@@ -248,7 +262,7 @@ impl Replication {
     ) -> Result<bool, ReplicationError> {
         let view = self.peers.registry.stored().view()?;
         let is_tagged = matches!(view.keeper(repository, manifest)?, Some(Keeper::Tag { .. }));
-        // A link without a file means that this node had the blob and lost it.
+        // If the ledger still lists the blob, the blob was not collected: this node has lost its file.
         if is_tagged || view.blob(repository, blob)?.is_some() {
             return Ok(false);
         }

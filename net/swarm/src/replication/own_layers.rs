@@ -1,4 +1,6 @@
 //! Finds the layers that this node's own replicas lack, and fetches them from other members.
+//!
+//! A *replica holder* is a member that is chosen to store a repository. The *ledger* is this node's metadata store.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,10 +24,12 @@ impl Replication {
         }
         let Ok(images) = view.referencing(repository, blob, BATCH) else { return true };
         let has_expired = |image| matches!(self.offer_of(view, repository, image), Ok(None));
+        // A full batch may omit further images, so assume that one of them still needs the blob.
         images.len() == BATCH || !images.iter().all(has_expired)
     }
 
-    /// The first layers that the images of a repository lack here. Reads all its manifests.
+    /// Lists the layers of a repository that are missing on this node. Reads all manifests of the repository, but stops
+    /// early once about `BATCH` layers are found.
     pub(crate) async fn missing_layers(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -59,7 +63,8 @@ impl Replication {
         Ok(missing)
     }
 
-    /// As a replica holder, fetches layers that a member has confirmed. That member may make no offer of its own.
+    /// If this node is a replica holder, fetches `layers`, which another member has confirmed that it stores. That
+    /// member might never offer them to this node by itself.
     pub(super) fn fetch_lacking(self: &Arc<Self>, repository: &RepositoryName, layers: &BTreeSet<Digest>) {
         if layers.is_empty() || !self.state.role_in(repository).is_holder {
             return;
@@ -80,7 +85,8 @@ impl Replication {
         });
     }
 
-    /// Tries again until the cause is gone, such as a full disk. The next confirmation may be hours away.
+    /// Retries until the cause of the failure, such as a full disk, is gone. Otherwise the next attempt would come with
+    /// the next confirmation, which may be hours away.
     async fn keep_fetching(self: &Arc<Self>, repository: &RepositoryName) {
         for failures in 0.. {
             self.peers.runtime.clock.sleep(Backoff::new(RETRY_MIN, RETRY_MAX).delay(failures)).await;
@@ -109,8 +115,8 @@ impl Replication {
         true
     }
 
-    /// Fetches the layers that this node lacks as a replica holder. Describes the first layer that it cannot get
-    /// although the swarm needs this copy.
+    /// Fetches the layers that this node lacks as a replica holder. Returns a description of the first layer that
+    /// cannot be fetched and has too few copies in the swarm.
     pub(crate) async fn complete_own_layers(self: &Arc<Self>) -> Result<Option<String>, Error> {
         self.track_changes(true)?;
         let members = self.locator.present();

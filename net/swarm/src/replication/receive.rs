@@ -1,5 +1,9 @@
 //! Stores the replicas that other members offer, and answers with a receipt for the content that is durable on this
 //! node.
+//!
+//! An *offer* lists manifests and changes of *names* (tags and digests). A background job stores it, and the sender
+//! repeats its request until the job has a result. A *spread* repository has its blobs divided into *parts*, which
+//! different members store.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +31,8 @@ use super::{COPIED_WITHIN, Replication};
 use crate::error::ReplicationError;
 use crate::protocol1;
 
-/// How long a response waits for the replica, and how long a result waits for the next request.
+/// How long a request waits for its job. The result of a finished job is kept equally long for the sender's next
+/// request.
 pub(super) const WAIT: Duration = Duration::from_secs(5);
 
 /// The maximum number of offers in progress. Further senders are told to ask again.
@@ -54,7 +59,8 @@ impl Replication {
         let Ok(CopyRequest { repository }) = serde_json::from_slice(body) else {
             return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid copy request");
         };
-        // A replica that began earlier may lack the change that this request is about.
+        // If a copy from this sender is running, make the sender ask again. That copy may lack the change that this
+        // request is about.
         if self.state.senders(&repository).contains(&sender) {
             return Response::Json(StatusCode::ACCEPTED, b"{}".to_vec());
         }
@@ -148,21 +154,24 @@ impl Replication {
         self.peers.note_clock(sender, UnixTime::from_ms(now_ms));
         let changes = self.peers.accepted(&self.peers.member(&sender), repository, changes);
         if self.peers.registry.is_mirrored(repository) {
-            // A mirror ignores and evicts what was pushed under the names of its upstream registry.
+            // Refuse changes made by members that are not mirrors, because a mirror ignores and evicts what was pushed
+            // under the names of its upstream registry.
             let mut mirrors = self.peers.mirrors_of(repository);
             mirrors.push(self.peers.discovery.id());
             if changes.iter().any(|change| !mirrors.contains(&change.stamp.node)) {
                 return Err(ReplicationError::Mirrored);
             }
         }
-        // Merge the tags of objects only after their manifests are stored. A bucket cannot be listed while it has a
-        // name without its manifest, and the sender may be lost at any time.
+        // A repository can be an object storage bucket, whose tags name objects. Merge such tags only after their
+        // manifests are stored. A bucket cannot be listed while it has a name without its manifest, and the sender may
+        // be lost at any time.
         let offered: BTreeSet<_> = manifests.iter().map(|manifest| manifest.digest.clone()).collect();
         let (object_tags, changes): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| {
             matches!(&change.name, Reference::Tag(tag) if is_object_tag(tag))
                 && change.target.as_ref().is_some_and(|digest| offered.contains(digest))
         });
-        // The content is copied even if its names must wait, so that it does not depend on one disk meanwhile.
+        // `is_merged` is false if a change has a timestamp in the future. Copy the content even then, so that it is not
+        // left on a single disk.
         let is_merged = self.peers.merge(repository, changes).await?;
         for (tag, image) in &released {
             self.peers.registry.release(repository, tag, image).await?;
@@ -213,8 +222,10 @@ impl Replication {
         Ok(receipt)
     }
 
-    /// The offered manifests that need a replica. Leftovers need none, so they are confirmed without being stored:
-    /// otherwise their holder would never be safe to stop for its upgrade.
+    /// Returns the offered manifests that need a replica.
+    ///
+    /// Leftovers (copies that release 0.3.0 wrongly stored under short names) need no replica. They are confirmed
+    /// without being stored, because otherwise the sender would never be safe to stop for its upgrade.
     async fn without_leftovers(
         &self,
         sender: NodeId,
@@ -254,8 +265,11 @@ impl Replication {
         Ok(bytes)
     }
 
-    /// Copies a manifest from the sender unless it is intact here and needs no renewal. Returns its blobs in `parts`, in
-    /// the order in which clients pull them: during a rollout, each piece of a replica then helps the other members too.
+    /// Copies a manifest from the sender unless it is intact here and its lifetime needs no renewal. Returns those of
+    /// its blobs that are in `parts`.
+    ///
+    /// The blobs are in the order in which clients pull them. During a rollout, the data that this node copies is then
+    /// also the data that other members need next.
     async fn store_manifest(
         &self,
         sender: NodeId,

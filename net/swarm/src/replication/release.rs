@@ -1,4 +1,8 @@
-//! Gives up replicas, as surplus or by leaving the swarm. Both need new confirmations for all that is given up.
+//! Gives up replicas, because they are surplus or because this node leaves the swarm. In both cases, other members must
+//! first confirm again that they store everything that is given up.
+//!
+//! The *replica holders* are the members chosen to store a repository. A *spread* repository has its blobs divided into
+//! *parts* with different holders, and a *share* is a set of parts. *Names* are tags and digests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,21 +23,23 @@ use super::tracker::Replica;
 use crate::error::{HandOverError, ReplicationError};
 use crate::heartbeats::Heartbeats;
 
-/// The limits of the time between two searches for surplus replicas, which is `swarm.surplus_after` / 24.
+/// The minimum time between two searches for surplus replicas. The normal interval is `swarm.surplus_after` / 24.
 const SURPLUS_EVERY_MIN: Duration = Duration::from_secs(5);
+/// The maximum time between two searches for surplus replicas.
 const SURPLUS_EVERY_MAX: Duration = Duration::from_secs(3600);
 
 /// How long a member that is short of space keeps unused surplus replicas of a spread repository.
 const CROWDED_SURPLUS_AFTER: Duration = Duration::from_secs(60);
 
-/// The time limit for copying content to others before a member leaves, and the polling interval meanwhile.
+/// The time limit for copying content to others before a member leaves.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(600);
+/// How often a leaving member checks whether the copying has finished.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// The number of repositories that an error names.
 const NAMED_MAX: usize = 5;
 
-/// While this exists, the node is no replica holder and accepts no changes.
+/// While this exists, the node is not a replica holder and accepts no changes.
 pub(crate) struct Leaving<'a>(&'a ReplicaState);
 
 impl Drop for Leaving<'_> {
@@ -46,6 +52,7 @@ impl Drop for Leaving<'_> {
 /// The members that must confirm the shares of a repository that this node does not keep.
 pub(super) struct Guarantors {
     pub(super) is_spread: bool,
+    /// Each part that this node does not keep, with the members that must confirm it.
     of_parts: Vec<(Parts, Vec<NodeId>)>,
     /// The members that must confirm the names and manifests, if this node keeps no share at all.
     pub(super) of_names: Option<Vec<NodeId>>,
@@ -73,7 +80,8 @@ impl Replication {
         let mut copies = self.peers.sharing.settings.copies;
         let own = self.peers.discovery.id();
         if self.peers.is_cache() {
-            // A cache's copy does not count, so giving it up takes no replica from a swarm that has too few members.
+            // A cache's copy does not count as a replica, so the cache may give it up even if the swarm has too few
+            // members. At least one member must still confirm.
             copies = copies.min(ranking.nodes.len()).max(1);
         }
         let guarantors_among = |nodes: &[NodeId]| guarantors(nodes, copies, &own).map(<[NodeId]>::to_vec);
@@ -93,6 +101,8 @@ impl Replication {
         loop {
             clock.sleep(interval.min(CROWDED_SURPLUS_AFTER)).await;
             let is_crowded = self.peers.own_status(None).is_crowded;
+            // Search all repositories once per interval. In between, a node that is short of space searches only the
+            // spread repositories.
             let repositories = if clock.monotonic() >= searched_at + interval {
                 searched_at = clock.monotonic();
                 self.peers.sharing.shared_here().unwrap_or_default()
@@ -106,7 +116,8 @@ impl Replication {
                     .collect()
             };
             for repository in repositories {
-                // The writer of a spread repository may be sent more than its disk holds.
+                // Evict sooner from a spread repository, because clients may push more to this node than its disk
+                // holds.
                 let is_urgent = is_crowded && self.state.is_spread(&repository);
                 let unused_for =
                     if is_urgent { surplus_after.min(CROWDED_SURPLUS_AFTER) } else { surplus_after };
@@ -147,7 +158,8 @@ impl Replication {
             return Ok(());
         }
         if !self.is_placed(repository) {
-            // The members that this node knows may be far from the replica holders.
+            // Look up the replica holders first and evict in a later round, because this node may not know the right
+            // members yet.
             self.locator.look_up(LookupRequest::new(repository, Some(&[]), Purpose::Register)).await;
             return Ok(());
         }
@@ -158,6 +170,7 @@ impl Replication {
                 self.replicate_to(&self.peers.member(&holder), repository, share, None).await?;
             idle.retain(|digest| !confirmation.incomplete.contains(digest));
         }
+        // Check again, because a manifest may have been used while the holders were confirming.
         let idle = &idle & &self.idle_manifests(repository, unused_for)?;
         if released.is_none() {
             tracing::info!(%repository, manifests = idle.len(), "evicting surplus content that the replica holders have confirmed");
@@ -168,8 +181,8 @@ impl Replication {
         Ok(self.peers.registry.replicas().drop_blob_copies(repository, blobs).await?)
     }
 
-    /// The manifests that were not used here for a time. Nobody confirms expired ones, so they are left to garbage
-    /// collection.
+    /// The manifests that were not used here for `unused_for`. No member confirms expired manifests, so those are left
+    /// to garbage collection.
     fn idle_manifests(
         &self,
         repository: &RepositoryName,
@@ -206,8 +219,8 @@ impl Replication {
         Ok(found)
     }
 
-    /// Copies everything to the members that are replica holders without this node. Fails unless at least one of them
-    /// has confirmed each repository.
+    /// Copies everything to the members that become the replica holders once this node is gone. Fails unless at least
+    /// one of them has confirmed each repository.
     pub(crate) async fn hand_over(&self, heartbeats: &Heartbeats) -> Result<Leaving<'_>, HandOverError> {
         self.state.leaving.store(true, Ordering::SeqCst);
         let leaving = Leaving(&self.state);

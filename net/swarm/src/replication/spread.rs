@@ -1,8 +1,9 @@
-//! Decides which repositories are spread. Each replica holder of a spread repository has all its tags and manifests,
-//! but only some of its blobs.
+//! Decides which repositories are spread. Each replica holder (a member chosen to store the repository) of a spread
+//! repository has all its tags and manifests, but only some of its blobs.
 //!
-//! A node that has more of a repository than `swarm.spread_above` begins to spread it, and the others learn that from
-//! its offers and receipts. A node that does not know it yet only causes surplus replicas.
+//! A node begins to spread a repository once it stores more than `swarm.spread_above` bytes of it. The other nodes
+//! learn of this from its replication requests and responses. A node that has not learned of it yet does no harm, apart
+//! from creating surplus replicas.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use dockless_transport::Member;
 
 use super::Replication;
 
-/// The maximum number of spread repositories on one node, whose names fit in a state file.
+/// The maximum number of spread repositories on one node, chosen so that their names fit in a state file.
 const SPREAD_MAX: usize = 10_000;
 
 /// The spread repositories of a node. They stay spread when they shrink.

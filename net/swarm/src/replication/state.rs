@@ -1,4 +1,7 @@
 //! The state of replication. Only [`Replication`](super::Replication) changes it; lookups read it as [`LocalReplicas`].
+//!
+//! An *offer* asks a member to store a replica, and the *replica holders* are the members chosen to store a repository.
+//! A *spread* repository has its blobs divided into *parts* with different holders.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -26,19 +29,21 @@ pub(crate) struct ReplicaState {
     pub(super) jobs: Mutex<HashMap<JobKey, Job>>,
     /// When the last such request arrived.
     pub(super) offered_at: Mutex<Duration>,
-    /// The sessions of the members that were away when a new member joined.
+    /// The members that were away when a new member joined, which may replace them. The value is the start of the
+    /// absent member's session, so the entry stops applying when that member returns.
     pub(super) replaced: Mutex<BTreeMap<NodeId, u64>>,
     pub(super) leaving: AtomicBool,
-    /// The repository whose surplus replica is being evicted, and the parts if its manifests stay.
+    /// The repository whose surplus replica is being evicted. If only blobs are evicted and the manifests stay, the
+    /// second value has the parts of those blobs.
     releasing: Mutex<Option<(RepositoryName, Option<Parts>)>>,
-    /// Held by a [`Releasing`].
+    /// Held by a [`Releasing`], so that only one eviction runs at a time.
     releases: tokio::sync::Mutex<()>,
-    /// Until when no cached image is evicted, because the replica holders did not answer.
+    /// No cached image is evicted before this time, because the replica holders did not answer.
     pub(super) unconfirmed_until: Mutex<Duration>,
     pub(super) spread: Mutex<Spread>,
 }
 
-/// While this exists, the node confirms nothing of what it is giving up.
+/// While this exists, the node does not confirm to other members that it stores the content that it is giving up.
 pub(super) struct Releasing<'a> {
     state: &'a ReplicaState,
     _alone: tokio::sync::MutexGuard<'a, ()>,
@@ -58,6 +63,7 @@ pub(super) struct JobKey {
     request: Digest,
 }
 
+/// The background work for one request of another member.
 pub(super) struct Job {
     pub(super) repository: RepositoryName,
     pub(super) response: watch::Receiver<Option<Response>>,
@@ -87,8 +93,8 @@ impl ReplicaState {
         Releasing { state: self, _alone }
     }
 
-    /// Whether this node is giving up a repository, or any of these `parts`. It must not confirm them then: two nodes
-    /// could otherwise rely on each other.
+    /// Whether this node is giving up a repository, or any of these `parts`. It must not confirm them then: otherwise
+    /// two nodes could each delete their replica, relying on the other's.
     pub(super) fn is_giving_up(&self, repository: &RepositoryName, parts: Option<Parts>) -> bool {
         self.is_leaving()
             || self.releasing.lock().as_ref().is_some_and(|(name, released)| {
@@ -118,6 +124,7 @@ impl LocalReplicas for ReplicaState {
         let mut partners = BTreeMap::new();
         for tracked in self.tracker.lock().repositories.values() {
             for node in tracked.replicas.keys() {
+                // The value says whether this node must notice the loss of the member.
                 *partners.entry(*node).or_default() |= !tracked.is_handed_over || tracked.has_parts();
             }
         }

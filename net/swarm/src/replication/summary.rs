@@ -1,7 +1,9 @@
 //! Finds the differences between two replicas of a repository, so that a repair sends only these.
 //!
-//! Names and manifests fall into buckets by their hash, and each bucket has a checksum. A member counts a manifest only
-//! if it is intact and the files of its blobs exist, so an equal checksum is a receipt for the whole bucket.
+//! Names (tags and digests) and manifests fall into buckets by their hash, and each bucket has a checksum. A member
+//! counts a manifest only if it is intact and the files of its blobs exist, so an equal checksum confirms that the
+//! member stores the whole bucket. The buckets that differ are then *offered*: the member is asked to copy their
+//! content.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,20 +23,22 @@ use super::receive::WAIT;
 use super::state::JobKey;
 use crate::error::ReplicationError;
 
-/// A smaller repository is offered whole, which takes fewer requests.
+/// A repository with fewer manifests and tags than this is offered whole, which takes fewer requests.
 const MANIFESTS_AND_TAGS_MIN: u64 = 64;
 
-/// The intended number of manifests and tags in a bucket. Its checksum is a fiftieth of what they take in an offer.
+/// The intended number of manifests and tags in a bucket. A bucket's checksum is about a fiftieth of the size of their
+/// entries in an offer.
 const PER_BUCKET: u64 = 4;
 
-/// The maximum number of buckets, whose selection must fit in a query.
+/// The maximum number of buckets. A bitmap of all buckets must fit in a query string.
 const BUCKETS_MAX: usize = 4_096;
 
-/// The buckets in which two replicas differ.
+/// One flag for each bucket, which is true if the two replicas differ in that bucket.
 pub(crate) struct Differences(Vec<bool>);
 
 impl Differences {
     pub(super) fn all() -> Self {
+        // A single bucket, into which every name falls.
         Self(vec![true])
     }
 
@@ -42,7 +46,7 @@ impl Differences {
         !self.0.contains(&false)
     }
 
-    /// Whether the other member may lack a name or manifest, or have another change of it.
+    /// Whether the other member may lack a name or manifest, or have a different latest change for it.
     pub(crate) fn contains(&self, name: &Reference) -> bool {
         self.0[bucket(name, self.0.len())]
     }
@@ -51,7 +55,7 @@ impl Differences {
         !self.0.contains(&true)
     }
 
-    /// The parameter of a query for changes in these buckets only.
+    /// The query parameter that limits a request for changes to the differing buckets, as a hexadecimal bitmap.
     pub(super) fn parameter(&self) -> String {
         let bytes: Vec<u8> = (self.0.as_chunks::<8>().0.iter())
             .map(|bits| bits.iter().fold(0, |byte, bit| byte << 1 | u8::from(*bit)))
@@ -75,7 +79,8 @@ fn bucket(name: &Reference, count: usize) -> usize {
     (hash(name.to_string().as_bytes()) % count as u128) as usize
 }
 
-/// Adds a change, and whether it stands for a stored manifest, to the checksum of its bucket.
+/// Adds a name and its latest change to the checksum of its bucket. `is_manifest` distinguishes the entry for a stored
+/// manifest from the entry for the change alone.
 fn add(sums: &mut [u128], name: &Reference, change: Option<&NameChange>, is_manifest: bool) {
     let mut bytes = format!("{is_manifest} {name} ").into_bytes();
     bytes.extend(change.map(NameChange::signed_bytes).unwrap_or_default());
@@ -86,7 +91,7 @@ fn add(sums: &mut [u128], name: &Reference, change: Option<&NameChange>, is_mani
 /// The checksums of a replica.
 struct Checksums {
     sums: Vec<u128>,
-    /// The buckets with manifests that only an offer can settle: those that expire, are damaged or lack blobs.
+    /// The buckets that always count as different, because they have manifests that expire, are damaged or lack blobs.
     unsettled: BTreeSet<usize>,
 }
 
@@ -105,7 +110,8 @@ impl Replication {
             return Ok(Differences::all());
         }
         let count = usize::try_from(size / PER_BUCKET).map_or(BUCKETS_MAX, |count| count.min(BUCKETS_MAX));
-        // This node need not have the parts of the member.
+        // If the member stores only some `parts` of the blobs, check no blobs here, because this node need not have
+        // those parts.
         let own = self.checksums(repository, count.next_multiple_of(8), parts.map(|_| Parts::NONE)).await?;
         let checksums = own.sums.iter().map(|sum| format!("{sum:x}")).collect();
         let request = post("/peer/v1/summary", &Summary { repository: repository.clone(), checksums, parts });
@@ -116,8 +122,8 @@ impl Replication {
         ))
     }
 
-    /// Handles `POST /peer/v1/summary`: responds with the buckets that are equal here. Like a receipt, that is refused
-    /// while this node is giving up its replica.
+    /// Handles `POST /peer/v1/summary`: responds with the buckets that are equal here. The response confirms a replica,
+    /// so the request is refused while this node is giving up its replica.
     pub(crate) async fn on_summary(self: &Arc<Self>, sender: NodeId, body: &[u8]) -> Response {
         let summary = serde_json::from_slice::<Summary>(body).ok();
         let Some(Summary { repository, checksums, parts }) =
@@ -128,8 +134,8 @@ impl Replication {
         let replication = self.clone();
         let name = repository.clone();
         let compare = async move {
-            // A mirror may evict what it has, so it reports no bucket as equal. An offer finds out whether it takes the
-            // repository.
+            // A mirror may evict what it has, so it reports no bucket as equal. The offer that follows shows whether
+            // the mirror accepts the repository.
             let may_tell =
                 replication.peers.sharing.may_read(Some(&replication.peers.member(&sender)), &name);
             if !may_tell || replication.peers.registry.is_mirrored(&name) {
