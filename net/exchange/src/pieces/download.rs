@@ -330,10 +330,10 @@ impl PieceDownload {
             }
             // Do not ask all members too early. Before the first bytes arrive, the members are busy with other
             // receivers or have no pieces yet. While other blobs arrive, this blob probably waits for its turn. In a
-            // chain, a short pause reaches every later node, and their requests would crowd out the chain on all links.
+            // chain, one pause reaches every later node, and their requests would crowd out the chain on all links.
             let has_begun = before > self.began.1;
-            let awaits_parent =
-                waited < PROGRESS_WITHIN && self.blob.review(|exchange| exchange.is_following());
+            // The pause grows with each hop if larger pieces follow smaller ones.
+            let awaits_parent = self.blob.review(|exchange| exchange.is_following());
             let has_stalled = has_begun && !other_blobs_arrive && !awaits_parent;
             if has_stalled || waited > TURN_WITHIN / 3 {
                 self.blob.ask_all();
