@@ -25,6 +25,7 @@ impl Holders {
     /// The ids of the holders to ask about a repository. Empty if this node can answer by itself, for example because
     /// it has a replica.
     pub async fn of(&self, repository: &RepositoryName) -> Vec<String> {
+        // `names.0` is `None` if this node has no swarm to ask.
         match &self.fetcher.names.0 {
             Some(names) if !names.has_replica(repository) => self.others(repository).await,
             _ => Vec::new(),
@@ -42,8 +43,9 @@ impl Holders {
         }
     }
 
-    /// Whether this node is in a swarm whose other members may store content that this node lacks.
+    /// Whether other holders can exist: this node is in a swarm, and at least one other member is not a cache.
     pub(crate) fn exist(&self) -> bool {
+        // The job system lists the members of the swarm as its workers.
         let workers = self.jobs.workers();
         workers.topology == Topology::Swarm && workers.others.iter().any(|worker| worker.rank != Rank::Cache)
     }

@@ -1,11 +1,14 @@
-//! The traits for the endpoints between which images are copied. Each trait adds abilities to the one before it:
+//! The traits for the endpoints between which images are copied, and the HTTP headers that nodes add to the registry
+//! API.
 //!
-//! | trait | can | is |
+//! Each trait extends the one before it:
+//!
+//! | trait | added ability | example of an endpoint |
 //! | --- | --- | --- |
-//! | [`CopyEndpoint`] | be read | the files of an import |
-//! | [`CopyTarget`] | be written | the files of an export |
-//! | [`ReplicationEndpoint`] | delete tags, and tell their past | this registry |
-//! | [`RemoteEndpoint`] | test its login | another registry |
+//! | [`CopyEndpoint`] | reading images | the files of an import |
+//! | [`CopyTarget`] | writing images | the files of an export |
+//! | [`ReplicationEndpoint`] | deleting tags and reading their history | this registry |
+//! | [`RemoteEndpoint`] | testing the login | another registry |
 
 use std::ops::Range;
 
@@ -19,12 +22,13 @@ use serde_json::json;
 use crate::deltas::{DeltaAnswer, DeltaRequest};
 use crate::source::{BlobStream, SourceError};
 
-/// The header with which a copier (the code that copies images) limits a `HEAD` request to manifests that the registry
-/// stores itself.
+/// A request header that asks a registry to answer only from what it stores itself. The copier (the code that copies
+/// images) sends it.
 ///
-/// If its value is [`WITH_EARLIER`], the response lists the tag's earlier digests in the same header. On a request for
-/// referrers, the header tells a mirror to list only its cached referrers. The mirror then repeats the header in its
-/// response.
+/// On a `HEAD` request for a tag, the value [`WITH_EARLIER`] also asks for the digests that the tag pointed to before.
+/// The response lists those digests in the same header.
+///
+/// On a request for referrers, a mirror lists only its cached referrers, and repeats the header in its response.
 pub const STORED_HEADER: &str = "dockless-stored";
 
 /// See [`STORED_HEADER`].
@@ -39,8 +43,9 @@ pub const PUSHED_HEADER: &str = "dockless-pushed-ms";
 /// The header of a 404 for a request with [`WITH_EARLIER`], if the tag was deleted. Its value is a [`Deletion`].
 pub const DELETED_HEADER: &str = "dockless-deleted";
 
-/// The header of a 404 which says that retention would remove the tag, had it been pushed at the given time. It answers
-/// a request with [`STORED_HEADER`] and [`PUSHED_HEADER`].
+/// A header of a 404 response. It says that the missing tag is too old for the registry's retention rules to keep.
+///
+/// The request must have [`STORED_HEADER`], and must give the tag's push time in [`PUSHED_HEADER`].
 pub const EXPIRED_HEADER: &str = "dockless-expired";
 
 /// A permission that a login may have in a repository.
@@ -57,23 +62,26 @@ pub enum Permission {
 /// The `User-Agent` of replication rules. Their requests do not count as pulls.
 pub const REPLICATION_AGENT: &str = "dockless-replication";
 
-/// The header with which a node says why it could not confirm its answer.
+/// A response header that marks an answer which the node could not confirm with other nodes or with the upstream
+/// registry. Its value is the reason, such as `upstream_down`.
 pub const UNCONFIRMED_HEADER: &str = "dockless-unconfirmed";
 
-/// The header of a 503 for a tag that has a newer image than the node can get.
+/// A header of a 503 response. It says that the tag has moved to a newer image, which the node cannot fetch.
 pub const SUPERSEDED_HEADER: &str = "dockless-superseded";
 
-/// The value of `SUPERSEDED_HEADER` while the node still waits for the newer image, before pulls fall back to the
-/// previous one. A cache must not serve its own copy of the tag meanwhile.
+/// The value of `SUPERSEDED_HEADER` while the node is still waiting for the newer image.
+///
+/// During this wait, a cache must not serve its own copy of the tag. After the wait, pulls fall back to the previous
+/// image.
 pub const STILL_AWAITED: &str = "awaited";
 
 /// The header with the message of a 403 or 503, for a response whose body a client does not get or read.
 pub const ERROR_HEADER: &str = "dockless-error";
 
-/// The `Via` header of requests to a registry whose content is being moved into this one.
+/// The `Via` header that a node sends to an old registry while it migrates that registry's content.
 ///
-/// A node that is moving a registry in refuses such requests, because the old address may by now lead to itself or to
-/// another member.
+/// A migrating node refuses requests with this header. That prevents a loop if the old registry's address already
+/// points to this node or to another node of the same registry.
 pub const MOVE_IN_VIA: &str = "1.1 dockless-move-in";
 
 /// An upload that a copier has begun.
@@ -104,7 +112,8 @@ pub struct Deletion {
     pub digest: Digest,
     /// When the tag was deleted, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Whether a retention rule applies to its repository, and so may delete the tag again.
+    /// Whether the tag's repository has a retention rule. Such a rule could delete the tag again if it were copied
+    /// back.
     pub has_retention: bool,
     /// Whether the retention rule knew only a guess of the tag's push time.
     pub is_guessed: bool,
@@ -302,8 +311,8 @@ pub trait ReplicationEndpoint: CopyTarget {
         pushed_ms: u64,
     ) -> Result<bool, SourceError>;
 
-    /// Deletes a tag that points to `digest` or its [`deletion_placeholder`], and no other tag. Deleting a missing tag
-    /// succeeds.
+    /// Deletes `tag` if it points to `digest`, or to the [`deletion_placeholder`] for that digest. Other tags of the
+    /// same image stay. Deleting a missing tag succeeds.
     async fn delete_tag(
         &self,
         repository: &RepositoryName,

@@ -36,8 +36,8 @@ pub struct StorageSettings {
     pub shared_retention: Vec<Retention>,
     /// The versions of `shared_retention` that several nodes wrote concurrently. A tag stays if any version keeps it.
     pub contested_retention: Vec<Vec<Retention>>,
-    /// The retention rules that owners of repositories have set. Every matching rule applies in addition to the
-    /// administrators' rules, so it can only add to what those rules keep.
+    /// The retention rules that owners of repositories have set. A tag stays if an owner's rule or an administrator's
+    /// rule keeps it.
     pub owners_retention: Vec<Retention>,
     /// Repositories that hold the signatures of other repositories. The registry takes them from its trust policy.
     pub signature_repositories: Vec<RepositoryName>,
@@ -99,8 +99,10 @@ impl StorageSettings {
         self.immutable_tags.iter().any(|rule| rule.repositories.matches(repository.as_str()))
     }
 
-    /// Whether a tag is immutable. The object storage keeps objects under tags too. Such a tag follows only rules whose
-    /// pattern explicitly names buckets.
+    /// Whether a tag is immutable.
+    ///
+    /// The node's S3 service stores each bucket as a repository, and each object as a tag. A rule applies to such a tag
+    /// only if the rule's pattern explicitly names buckets. A catch-all such as `**` does not count.
     pub fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
         self.immutable_tags.iter().any(|rule| {
             let name = repository.as_str();
@@ -115,6 +117,7 @@ impl StorageSettings {
     pub fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<Retention> {
         let applies = |Retention { repositories, .. }: &&Retention| {
             repositories.applies_to(repository.as_str(), RuleKind::Retention)
+                // A mirror needs a pattern with a literal first component, such as `docker.io/**`.
                 && (repositories.names_namespace() || !is_mirrored)
         };
         let untagged_for = self.gc_untagged_after.unwrap_or(Duration::MAX);
@@ -129,15 +132,17 @@ impl StorageSettings {
         let mut rules = Vec::new();
         rules.extend(of_file.cloned());
         rules.extend(of_administrators.cloned());
-        // Add the concurrent versions only if a rule from the ledger matches. Otherwise one of the concurrent writers
-        // has removed the rule, and the other versions must not delete tags.
+        // Nodes may have written different versions of the stored rules concurrently. Add those versions only if a
+        // current stored rule matches. If none matches, one writer has removed the rule, and the other writers'
+        // versions must not delete tags.
         if of_administrators.is_some() || !of_owners.is_empty() {
             for contested in &self.contested_retention {
                 rules.extend(contested.iter().find(applies).cloned());
             }
         }
         rules.extend(of_owners);
-        // A tag stays if any of the rules keeps it.
+        // Combine the rules into one that keeps a tag if any of them does. `untagged_for` is the default for a rule
+        // that does not say how long untagged manifests stay.
         rules.into_iter().reduce(|merged, rule| merged.or(rule, untagged_for))
     }
 

@@ -39,8 +39,8 @@ pub struct PulledImage {
 }
 
 impl Registry {
-    /// The images of the latest `PULLS_MAX` pulls, newest first. This reads the manifests, and so blocks for a few
-    /// milliseconds.
+    /// Groups the recent requests that this node remembers into pulls of images, newest first. This reads the
+    /// manifests, and so blocks for a few milliseconds.
     pub fn pulled_images(&self) -> Result<Vec<PulledImage>, Error> {
         let view = self.local.view()?;
         let references = |pull: &Pull| -> Result<Option<Vec<Digest>>, Error> {
@@ -140,6 +140,8 @@ impl Gathered {
     /// contents of the image are unknown.
     fn may_have(&self, pull: &Pull) -> bool {
         let is_repeated = !self.has_blobs && self.image.digest == pull.digest;
+        // If the image's parts are unknown, any blob may be one of them. A manifest may be one only until the first
+        // blob is requested, because clients fetch manifests first.
         let has_unknown_parts =
             self.references.is_none() && (pull.content == PulledContent::Blob || !self.has_blobs);
         (is_repeated || has_unknown_parts) && self.is_near(pull)

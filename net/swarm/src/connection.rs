@@ -1,8 +1,8 @@
 //! Connects a node to its swarm, and starts and stops the components (parts) that run while the node is a member.
 //!
-//! Members share a secret. A *rotation* replaces the secret, and may *exclude* members. A *guest* pulls through a swarm
-//! without being a member. An *agent* is a cache in front of other registries. The *ledger* is the node's metadata
-//! store, and *names* are the tags and manifest digests in it.
+//! A swarm is a peer-to-peer group of nodes, its members, which share a secret. The secret can be rotated (replaced) in
+//! order to exclude members. A guest is a node that pulls through a swarm without being a member.
+//! A *name* is a tag or a manifest digest.
 
 mod guests;
 mod rollout;
@@ -49,7 +49,8 @@ use crate::safety::share::Newcomers;
 use crate::uploads::{self, Uploads};
 use crate::{Token, rotation as secrets};
 
-/// How long the port may stay in use after leaving a swarm: until the task that owns the port gets to run.
+/// How long to wait for the port to become free after leaving a swarm. The port stays in use until the task that owns
+/// it is next scheduled.
 const PORT_FREE_WITHIN: Duration = Duration::from_secs(30);
 
 /// The delay before the list of members is saved. Several members often connect at the same time, and their addresses
@@ -65,7 +66,7 @@ const DELETIONS_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
 /// How often expired deletions are removed. Each search reads all names.
 const FORGET_EVERY: Duration = Duration::from_secs(6 * 3600);
 
-/// Whether a node knows that its swarm has no other members yet.
+/// How a node enters its swarm.
 #[derive(PartialEq, Eq)]
 pub(crate) enum JoinKind {
     /// The node has just created the swarm.
@@ -136,7 +137,7 @@ pub(crate) struct Connection {
     has_left: AtomicBool,
     /// Whether the node is in a swarm, even while nothing runs because its secret or key changes.
     pub(crate) is_member: AtomicBool,
-    /// The hash of the settings of the registry in the configuration.
+    /// A hash of the registry settings in this node's configuration. The node reports it in its status.
     pub(crate) rules_hash: Arc<AtomicU64>,
     /// The mirrored registries, as last announced to the other members.
     upstreams: Mutex<Vec<String>>,
@@ -144,9 +145,9 @@ pub(crate) struct Connection {
     pub(crate) rotations: Arc<AtomicU64>,
     /// The token with which the node could not connect again, and why.
     pub(crate) failed_reconnection: Mutex<Option<(Token, String)>>,
-    /// Notified whenever the node has connected to its swarm, or has failed to.
+    /// Notified when an attempt to connect to the swarm ends, whether it succeeded or failed.
     pub(crate) connected: Notify,
-    /// Notified whenever the node has connected. Wakes the task that waits for a new member's share of the replicas.
+    /// Notified only when an attempt succeeds. Wakes the task that waits for a new member's share of the replicas.
     pub(crate) entered: Notify,
 }
 
@@ -209,8 +210,8 @@ impl Connection {
         })
     }
 
-    /// Whether the node is still a member. While no parts run, this means that it is reconnecting with a new secret or
-    /// key.
+    /// Whether the node is a member. Callers ask this when no parts are running: a node that is still a member then is
+    /// reconnecting with a new secret or key.
     pub(crate) fn is_reconnecting(&self) -> bool {
         self.is_member.load(Ordering::SeqCst)
     }
@@ -235,15 +236,17 @@ impl Connection {
         let key = if let Some(guest) = &guest { guest.key.clone() } else { self.state.key().await? };
         let position = position_of_node(&key.id());
         let is_cache = self.settings.role == Role::Cache;
+        // A pure cache has had the cache role ever since it joined, so it has no replicas.
         let is_pure_cache = self.state.is_pure_cache(is_cache).await?;
 
-        // Prepare the accounts and the ledger for this swarm.
+        // Prepare the accounts and the metadata store for this swarm.
         let mut remembered = self.state.members().await;
         let was_member = !remembered.is_empty() || registry.stored().view()?.member()?.is_some();
         self.accounts
             .enter(&token, join_kind == JoinKind::Founder, was_member, self.joining.note_joining())
             .await?;
         self.joining.prepare(&token, join_kind == JoinKind::Founder, &registry, &remembered).await?;
+        // Undo the changes that this node accepted from excluded members before it learned of their exclusion.
         self.joining.take_back_from_excluded(&registry).await?;
 
         // Shut out the members that rotations of the secret have excluded.
@@ -255,12 +258,14 @@ impl Connection {
             former_secret.excluded.clone_from(&excluded);
         }
         let generation = Arc::new(Mutex::new(generation));
-        // A restarted node with remembered members has yet to confirm that its secret is still current.
+        // The secret may have been rotated while this node was down. So after a restart the secret counts as
+        // unconfirmed, unless the node remembers no members to ask.
         let is_confirmed = watch::Sender::new(join_kind != JoinKind::Returner || remembered.is_empty());
 
         // Describe this node to the members, and open the port.
         let announced = self.accounts.to_announce();
         if announced.has_logins {
+            // If this node is only now starting to require logins, withdraw the pushes that it accepted without one.
             self.joining.withdraw_open_pushes(&registry, &remembered).await?;
         }
         let sharing = Sharing {
@@ -269,10 +274,12 @@ impl Connection {
             access: self.access.clone(),
             registry: registry.for_clients(),
         };
+        // List the repositories that this node had before it joined and has yet to compare with those of the swarm.
         self.joining.list_brought(&sharing)?;
         let settings = dockless_transport::Settings {
             secret: token.secret.clone(),
             former,
+            // Produces a message with this node's time and the generation (version) of its secret.
             note: secrets::note(self.runtime.clock.clone(), generation.clone()),
             key: key.clone(),
             listen: self.settings.listen.clone(),
@@ -547,6 +554,7 @@ impl Connection {
         }
         let token = running.token.clone();
         drop(running);
+        // Wait until pending account changes have been sent to the members. Each sender holds a read lock.
         let spreading = self.accounts.spreading.write().await;
         self.stop();
         drop(spreading);
@@ -558,8 +566,8 @@ impl Connection {
         let has_other_upstreams = self
             .running()
             .is_some_and(|running| running.peers.registry.upstream_names() != *self.upstreams.lock());
-        // Agents do not reconnect for new upstreams: with the upstream `*`, they would drop their peers at the first
-        // pull from each registry.
+        // An agent (a cache in front of other registries) does not reconnect for new upstreams. With the upstream `*`,
+        // it would drop its peers at the first pull from each registry.
         (has_other_upstreams && !self.settings.is_agent) || self.accounts.is_misannounced()
     }
 

@@ -43,8 +43,11 @@ use crate::swarm::stopping::LEFT_BEHIND_FILE;
 
 /// The swarm membership of a node. It exists in every node, but does nothing until the node joins a swarm.
 pub struct Swarm {
+    /// The state of the membership, and the components that run while the node is in a swarm.
     pub(crate) connection: Arc<Connection>,
+    /// Replaces the swarm's secret.
     rotator: Arc<Rotator>,
+    /// Merges this node's accounts with those of the swarm.
     merges: Merges,
     use_reports: UseReports,
 }
@@ -112,13 +115,14 @@ impl Swarm {
     /// [`SwarmError`]. It is not an error if no other member answers.
     pub fn start(self: &Arc<Self>, token: Option<Token>) -> BoxFuture<'_, Result<(), SwarmError>> {
         Box::pin(async move {
-            // A guest pulls from a swarm without being a member. It skips the tasks below, because other guests must
-            // not change its secret or key.
+            // A guest is a node that pulls from a swarm without being a member. It only connects. It does not start the
+            // tasks below, because they would let other guests change its secret or key.
             if let (Some(_), Some(token)) = (self.connection.guest.get(), &token) {
                 return self.connection.run(token.clone(), JoinKind::Joiner).await;
             }
             self.connection.runtime.spawn("new secret of the swarm", self.rotator.clone().watch_secret());
             self.connection.runtime.spawn("heartbeats", self.connection.clone().send_heartbeats());
+            // This task detects when a new member has received the replicas that it should store.
             self.connection.runtime.spawn("share of a new member", self.clone().await_share());
             AccountUpkeep::start(self.connection.clone(), self.rotator.clone());
             let _changing = self.connection.changing.lock().await;
@@ -128,8 +132,9 @@ impl Swarm {
                 let _ = self.connection.state.remove(LEFT_BEHIND_FILE).await;
             }
             let registry = self.connection.registry.get().map(|(registry, _)| registry);
+            // Choose the token to join with. Ignore the configured token if this node has left that token's swarm.
             let token = match self.connection.joining.unless_left(registry, token).await? {
-                // The configuration may still have a secret that was replaced since.
+                // The swarm has replaced the configured secret, so use the stored token instead.
                 Some(token) if self.connection.state.is_replaced(&token).await? => {
                     let current = self.connection.state.token().await?;
                     if current.is_none() {
@@ -142,8 +147,8 @@ impl Swarm {
                 Some(token) => {
                     let stored = self.connection.state.token().await.ok().flatten();
                     if stored.is_some_and(|stored| stored.secret != token.secret) {
-                        // The configured token may belong to another swarm, so do not give it to nodes with former
-                        // secrets.
+                        // A node that presents a replaced secret normally gets the current one. Stop that exchange,
+                        // because the configured token may belong to another swarm.
                         self.connection.state.expire_former().await?;
                     }
                     Some(token)
@@ -207,6 +212,7 @@ impl Swarm {
         } else {
             Some(running.replication.hand_over(&running.heartbeats).await?)
         };
+        // Tell the other members when images were last pulled here, because their retention rules need these times.
         running.hand_over_uses().await;
         if self.connection.accounts.is_shared()
             && let Some(exchange) = self.connection.accounts.exchange()
@@ -230,14 +236,18 @@ impl Swarm {
 
     /// Removes a member that is gone for good from the lists of all members. Returns its id.
     ///
-    /// # Errors [`SwarmError`], if the name or id does not match exactly one member, or if that member still answers.
+    /// # Errors
+    /// [`SwarmError`], if `name` is not the name or id of exactly one member, or if that member still answers.
     pub async fn forget(&self, name: &str) -> Result<NodeId, SwarmError> {
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
         let node = find_member(&running.peers.discovery.members(), name)?.node;
+        // Send the member a heartbeat, and refuse to remove the member if it answers.
         if !running.heartbeats.call([node].into()).await.is_empty() {
             return Err(SwarmError::Connected(name.to_owned()));
         }
         running.peers.discovery.disconnect(node).await;
+        // The member's record of recent pulls is lost. Mark all images as used now, so that retention rules do not
+        // delete an image that is still in use.
         running.peers.registry.retention().note_lost_uses().await?;
         running.peers.note_departure(node);
         running.save_members(&self.connection.state).await?;

@@ -7,10 +7,11 @@
 //! Example: a rule lets `alice` and `bob` push. One side removes `bob`, and the other adds `carol`. The merged rule names
 //! `alice` and `carol`. With the whole rule as one value, either `bob` would return or `carol` would be lost.
 //!
-//! A rule is stored as a row: a JSON text with the rule under the key `value`. Nodes exchange a mergeable record of
-//! that row. The record's field `ROW` has the whole text, and earlier releases read only that field. An edit also
-//! writes a field for each part that it changes. These fields distinguish an item that one side removed from an item
-//! that the other side added. A stamp identifies a write by its time and writer.
+//! A rule is stored as a row, which is a JSON text with the rule under the key `value`. Nodes exchange each row as a
+//! record with several fields. The field `ROW` holds the whole text, and is the only field that earlier releases read.
+//!
+//! An edit also writes one field for each part that it changes. Without these fields, a merge could not tell whether
+//! one side removed an item or the other side added it. Every write carries a stamp: its time and its writer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +22,10 @@ use super::fields;
 use super::record::{Stamp, Version, VersionedRow};
 use super::table::ROW;
 
-/// The lists of settings whose entries are merged part by part. Entries of other lists are merged whole, because they
-/// contain secrets that must stay with their addresses.
+/// The settings whose rules are merged part by part.
+///
+/// In all other settings, a merge takes each entry whole. Such an entry can contain an address and a secret, and a
+/// merge must not pair the secret with another address.
 const LISTS: [&str; 6] =
     ["access.rules", "tags.immutable", "gc.retention", "storage.quotas", "trust.policy", "sync"];
 
@@ -127,7 +130,8 @@ pub(super) fn edits(
     removed.chain(written).chain([(EDITED.to_owned(), json!(true))]).collect()
 }
 
-/// Whether this field is among those that an edit writes when it removes an item.
+/// Whether this write of a field can be part of an edit that only removes items. Such an edit writes `ROW` and
+/// `EDITED`, and sets the field of each removed item to null.
 pub(super) fn belongs_to_removal(field: &str, value: &Value) -> bool {
     field == ROW || field == EDITED || (field.starts_with("item/") && value.is_null())
 }
@@ -183,7 +187,7 @@ impl<'a> Concurrent<'a> {
             self.drop_combined_grants(&mut merged);
         }
 
-        // Handle the sets that every edit has, but that the merge has emptied.
+        // A set can end up empty although every edit left items in it, because the edits removed different items.
         for Part { field, place, value } in self.edits.iter().flat_map(|edit| &edit.parts) {
             let Place::Item(name) = place else { continue };
             let is_emptied = !merged.iter().any(|part| part.place == place);
@@ -233,6 +237,8 @@ impl<'a> Concurrent<'a> {
             (self.list, set.as_str()),
             ("tags.immutable" | "storage.quotas", _) | ("trust.policy", "repositories") | (_, "keep_tags")
         );
+        // The item stays or goes according to the stricter write. `true` sorts last, so `max_by_key` picks a write in
+        // the stricter direction if there is one.
         let strictest = writes
             .map(|(_, value)| value.is_some())
             .max_by_key(|is_present| *is_present == presence_is_stricter);
@@ -240,12 +246,15 @@ impl<'a> Concurrent<'a> {
         if keeps_item { self.edits.iter().find_map(|edit| edit.values.get(field)) } else { None }
     }
 
-    /// Keeps the additions of only one side if combining them would grant something new. If one side added a user and
-    /// the other a repository, nobody has given that user that repository.
+    /// Keeps the merge from granting access that no edit granted.
+    ///
+    /// Suppose that one side added a user and the other added a repository. The merged rule would give that user that
+    /// repository. So if items were added to several sets, only the additions of one edit are kept.
     fn drop_combined_grants(&self, merged: &mut Vec<MergedPart<'_>>) {
         let lacks = |edit: &Edit, part: &MergedPart<'_>| {
             matches!(part.place, Place::Item(_)) && !edit.values.contains_key(part.field)
         };
+        // An item counts as added if the merged rule has it but some edit does not.
         let mut added = merged.iter().filter(|part| self.edits.iter().any(|edit| lacks(edit, part)));
         let Some(first_added) = added.next() else { return };
         let adds_to_several_sets = added.any(|part| part.place != first_added.place);
@@ -261,8 +270,10 @@ impl<'a> Concurrent<'a> {
     }
 }
 
-/// Merges concurrent writes of the row that stores the order of rules. The result contains every distinct list from
-/// these writes.
+/// Merges concurrent writes of the row that stores the order of a setting's rules.
+///
+/// That row holds each ordering as a list of rules, under the key `lists`. The merged row keeps every distinct
+/// ordering.
 pub(super) fn all_orders(versions: &[Version]) -> String {
     let mut lists = Vec::new();
     for version in versions {

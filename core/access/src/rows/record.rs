@@ -102,8 +102,8 @@ pub struct User {
     /// A random value that changes whenever an administrator links or unlinks an identity, so that sessions end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_id: Option<String>,
-    /// Whether an administrator has declared that the identity and the user of this name in the password file are the
-    /// same person.
+    /// The node can also read users from a password file. This flag is set if an administrator has declared that
+    /// `identity` is the same person as the file's user with the same name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub file_user: bool,
     /// The user's groups. Those of an OpenID provider date from the last login, and those of the LDAP directory from
@@ -122,9 +122,10 @@ impl User {
         self.password.is_none() && self.identity.is_none() && self.link_id.is_none()
     }
 
-    /// Whether the account's name belongs to a different person in the password file. The account and its tokens are
-    /// then unusable.
+    /// Whether the password file has a different person under this account's name. The account and its tokens are then
+    /// unusable.
     pub(crate) fn is_shadowed(&self, name_is_in_file: bool) -> bool {
+        // Only an account that has or had an external identity can belong to a different person.
         name_is_in_file && !self.file_user && (self.identity.is_some() || self.link_id.is_some())
     }
 }
@@ -134,8 +135,11 @@ impl User {
 pub struct Identity {
     /// The provider, or `ldap`.
     pub issuer: String,
+    // The provider's id for the user. The provider never reuses an id for another user.
     /// The user there; never given to another one.
     pub subject: String,
+    // An LDAP entry can be deleted and created again under the same name. If `subject` is only that name, this field
+    // distinguishes the two entries.
     /// If the subject is only the name of an LDAP entry: what tells that entry from a later one of the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<String>,
@@ -147,6 +151,7 @@ pub struct Identity {
 pub enum Role {
     /// May do everything in the organisation's repositories and manage its members, teams and robots.
     Owner,
+    // A member may pull, and also has the permissions of the member's teams.
     /// May pull, and what the teams of the member may.
     Member,
 }
@@ -162,6 +167,8 @@ pub struct Organisation {
     /// The teams by name.
     #[serde(default)]
     pub teams: BTreeMap<String, Team>,
+    // Maps a team's name to the OpenID groups whose users belong to the team. This is not a field of `Team`, because
+    // older releases refuse unknown fields there.
     /// By team, the groups of the OpenID provider whose users are in it. Older releases refuse further fields in a team.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, BTreeSet<String>>,
@@ -192,7 +199,7 @@ pub struct Token {
     /// The SHA-256 of the whole secret, in hexadecimal. A slow hash would add no protection, because the secret is
     /// random.
     ///
-    /// A token with a public key stores the key here instead.
+    /// If the token authenticates with a key pair instead of a secret, this field holds the public key.
     pub hash: String,
     /// The permissions of the token. If empty, a personal token may do everything that its user may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -214,6 +221,8 @@ pub struct Token {
     pub signing_secret: Option<String>,
 }
 
+// Selects the workloads, such as CI jobs, that may log in as a robot. A workload proves its identity with an OpenID
+// Connect token from its platform.
 /// Workloads, by the OpenID Connect tokens that their platform gives them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -270,8 +279,9 @@ pub(crate) fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, R
     Ok(record)
 }
 
-/// The namespaces in the grants of a robot's token. Yields nothing for a personal token.
+/// The namespaces in which a robot has grants, such as `acme` for a grant on `acme/**`.
 pub(crate) fn reached_by(token: &Token) -> impl Iterator<Item = &str> {
+    // A personal token yields no namespaces.
     let grants = if token.robot { &token.grants[..] } else { &[] };
     grants.iter().map(|grant| namespace_of(grant.repositories.as_str()))
 }

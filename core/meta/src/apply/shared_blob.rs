@@ -22,7 +22,8 @@ pub(super) fn change(
     let claimed_ms = time_ms.max(1);
     match change {
         SharedChange::Claim { digest, size, generation, replaces } => {
-            // Keep the blob's existing generation, unless `replaces` names that generation.
+            // If the blob already has a row, only renew its claim. Use the new row if there is none, or if the caller
+            // asks to replace the existing generation.
             let existing = SharedBlob::find(tables, digest)?.filter(|row| Some(row.generation) != *replaces);
             let new = SharedBlob { generation: *generation, size: *size, is_stored: false, claimed_ms };
             put(tables, digest, SharedBlob { claimed_ms, ..existing.unwrap_or(new) })?;
@@ -48,6 +49,7 @@ pub(super) fn change(
         SharedChange::Retire { objects, claimed_until_ms } => {
             for (digest, generation) in objects {
                 let row = find_generation(tables, digest, *generation)?;
+                // A claim made at or before `claimed_until_ms` has expired. `Table::Blobs` lists the linked blobs.
                 let is_unclaimed = row.is_some_and(|row| row.claimed_ms <= *claimed_until_ms);
                 if is_unclaimed && tables.get(Table::Blobs, &key::of_digest(digest))?.is_none() {
                     tables.delete(Table::Accounts, SharedBlob::key(digest).as_bytes())?;

@@ -32,7 +32,8 @@ pub struct Restored {
 }
 
 impl Bin {
-    /// Restores the images that the selected deletions removed from a repository, or only the image `reference`.
+    /// Restores deleted images of a repository. `deletions` selects the images by their time of deletion. If
+    /// `reference` is given, only images with that tag or digest are restored.
     ///
     /// Fails with [`Error::ManifestUnknown`] if the bin has no such image. After any other error, a retry continues the
     /// restore.
@@ -44,6 +45,7 @@ impl Bin {
     ) -> BoxFuture<'a, Result<Restored, Error>> {
         Box::pin(async move {
             self.local.writable()?;
+            // `missing` lists the nodes of the registry that did not answer. Their bins may have further entries.
             let (entries, missing) = self.entries_of(&context.repository).await?;
             let all = entries.images(self.grace_ms());
             let chosen = choose(&all, reference, deletions);
@@ -60,6 +62,8 @@ impl Bin {
             };
             let is_by_tag = matches!(reference, Some(Reference::Tag(_)));
             for image in chosen {
+                // If the tag now points to another image, restore the old image untagged, unless the request named that
+                // tag. The last argument is the nesting depth, which starts at 0.
                 match restore.restore_image(&image, !is_by_tag, 0).await {
                     Ok(()) => restored.images.push(image),
                     Err(Error::TagChanged) => restored.replaced.push(image),
@@ -202,9 +206,10 @@ impl Restore<'_> {
         }
         drop(view);
         if new_bytes > 0 {
-            // First relink the blobs that the repository still has. Otherwise the quota check would release those blobs
-            // to make room.
+            // The quota check makes room by releasing the blobs of deleted images. First mark the blobs that the
+            // repository still has as in use again, so that the check does not release them.
             members.local_bin.relink(repository, &linked).await?;
+            // The second size is the part that this node does not store yet. Count all new bytes as such.
             pusher.quotas.check(repository, new_bytes, new_bytes).await?;
         }
         let (found, missing) = members.relink(repository, &digests).await?;

@@ -1,8 +1,10 @@
 //! The background task of an open volume: it watches and renews the lease, and compacts the log of writes.
 //!
-//! A *lease* is the right of one node to write a volume. Compaction turns the log into a new *base*, which the
-//! *catalog* (the list of all volumes) records. It stores sparse changes as *patches* over the old chunk files, and
-//! later steps *merge* the patches into the chunks, page by page. A *page* covers one GiB of the volume.
+//! A node may write a volume only while it holds the volume's lease. The leases are recorded in the catalog, which
+//! lists all volumes.
+//!
+//! Writes go to a log first. Compaction applies the log to the volume's chunk files, and the result is the new *base*
+//! of the volume. A small change is stored as a patch beside its chunk, and is merged into the chunk later.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +30,8 @@ const ZEROED_BYTES: u64 = 8 << 20;
 /// The number of checks by which that early compaction is delayed.
 const ZEROED_CHECKS: u32 = 3;
 
-/// Each new attempt after a failed compaction begins a new log segment, until the log has this many segments.
+/// Limits the log segments that failed compactions create. Each attempt normally begins a new segment. Once the log has
+/// this many segments, a retry reuses the records of the previous attempt instead.
 const SEGMENTS_MAX: usize = 8;
 
 /// The pause after a failed compaction, unless the cause was an unavailable cluster.
@@ -46,6 +49,7 @@ impl OpenVolume {
         };
         let Err(why) = self.while_open(work).await else { return };
         if self.is_in_use() {
+            // `self.fence` identifies the volume and this node's lease on it.
             tracing::warn!(volume = %self.fence.name, "{why}");
         }
         self.end(why);
@@ -56,8 +60,8 @@ impl OpenVolume {
         self.lease_lost()
     }
 
-    /// Renews the lease when another node challenges it, that is, asks for the lease. If the lease is older than the
-    /// cluster, the renewal also hands it over to the cluster.
+    /// Renews the lease whenever another node asks for it. If this node took the lease before it joined a cluster, the
+    /// renewal also registers the lease with the cluster.
     async fn keep_renewing(&self) -> Error {
         let mut state = self.storage.state.subscribe();
         loop {
@@ -65,6 +69,8 @@ impl OpenVolume {
                 let lease = state.catalog().leased(&self.fence).and_then(|entry| entry.lease.as_ref());
                 let member = state.replicas.as_ref().map(|replicas| replicas.member());
                 lease.zip(member).is_some_and(|(lease, member)| {
+                    // Renew if another node wants the lease, if the lease was taken without a cluster, or if the lease
+                    // does not have this node's current member id.
                     lease.challenge.is_some() || lease.is_local || lease.member != Some(member)
                 })
             });
@@ -108,8 +114,10 @@ impl OpenVolume {
         let mut last_seen = 0;
         let mut grew_at = clock.monotonic();
         let mut zeroed_checks = 0;
+        // The records that a failed compaction covered. The retry may reuse them.
         let mut frozen = None;
         let mut space_checked_at = clock.monotonic();
+        // The numbers of the pages (1 GiB ranges of the volume) that still have patches to merge.
         let mut unmerged = BTreeSet::new();
         loop {
             let (log, base_sequence) = match self.parts() {
@@ -135,8 +143,8 @@ impl OpenVolume {
             let is_released = self.lifecycle.borrow().is_released;
             let is_wanted = progress.borrow_and_update().wanted > base_sequence;
             let must_finish = is_released || frozen.is_some();
-            // An urgent compaction runs before pending merges. A log that has reached `compact_bytes` does not make it
-            // urgent, because patches would then pile up under constant writes.
+            // An urgent compaction runs before pending merges. A requested compaction is urgent only while the log is
+            // smaller than `compact_bytes`. Otherwise constant writes would keep the merges from ever running.
             let is_urgent =
                 must_finish || (is_wanted && log.backlog().bytes < self.storage.settings.compact_bytes);
             let is_due = is_wanted
@@ -197,6 +205,8 @@ impl OpenVolume {
         let Parts { log, base: old } = self.parts()?;
         let earlier = frozen.take().filter(|(sequence, _)| *sequence > old.lease.base.sequence);
         let (sequence, extents) = match earlier {
+            // Retry with the same records if the log has too many segments. Otherwise freeze the log, which begins a
+            // new segment and returns the records written so far.
             Some(earlier) if log.segment_count() >= SEGMENTS_MAX => frozen.insert(earlier),
             _ => frozen.insert(storage.runtime.blocking("volumes-freeze", move || log.freeze()).await??),
         };
@@ -230,6 +240,7 @@ impl OpenVolume {
         let name = &self.fence.name;
         let step = storage.next_step(&old.root, unmerged).await?;
         let is_merge = sequence == old.sequence;
+        // The policy is `WholeChunks` if some member of the cluster cannot read patches. Merges are skipped then.
         let all_read_patches = step.policy != Policy::WholeChunks;
         if is_merge && !all_read_patches {
             return Ok(BTreeSet::new());
@@ -240,6 +251,7 @@ impl OpenVolume {
         }
         storage.stage(name, Some(self.fence.clone()), &compacted.root, &compacted.new).await?;
         let base = Base { root: compacted.root, sequence, merges: if is_merge { old.merges + 1 } else { 0 } };
+        // Make the catalog accept the new base only if `old` is still current, because the two bases share files.
         let after = all_read_patches.then(|| old.version());
         storage.change(name, Command::Checkpoint { fence: self.fence.clone(), base, after }).await?;
         drop(compacted.pin);

@@ -27,7 +27,10 @@ const AT_ONCE: usize = 16;
 /// How long a member may take to answer.
 const ANSWER_MAX: Duration = APPLIED_WITHIN.saturating_add(Duration::from_secs(1));
 
-/// How long a push waits for its answer. The wait is short, because the previous batch may hang on a lost connection.
+/// How long a push waits for its answer.
+///
+/// A query is sent only after the previous batch has ended. This limit is short so that a batch which hangs on a lost
+/// connection does not hold up later pushes.
 const WAITED_MAX: Duration = Duration::from_secs(2);
 
 /// Asks whether a member has all of these blobs.

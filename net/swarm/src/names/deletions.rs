@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use super::NameResolver;
 
 impl NameResolver {
-    /// Tells the holders and the connected members of the digests that this node has just deleted. Returns when the
-    /// responsive members have deleted the digests too.
+    /// Announces the digests that this node has just deleted to the repository's holders and to the connected members.
+    /// Returns when the responsive members have deleted the digests too.
     pub(crate) async fn announce_deletions(self: &Arc<Self>, repository: &RepositoryName) {
         let tombstones = self.take_tombstones(repository);
         if tombstones.is_empty() {
@@ -27,12 +27,14 @@ impl NameResolver {
         let repository = repository.clone();
         let (done, announced) = oneshot::channel();
         self.peers.spawn("announce a deletion", async move {
+            // A member is silent if a request to it timed out and it has not been heard from since.
             let silent = resolver.peers.statuses.silent();
             let members = resolver.members_around(&repository).await;
             let (late, prompt): (Vec<_>, Vec<_>) =
                 members.iter().partition(|member| silent.contains(&member.node));
             resolver.send_tombstones(&prompt, &repository, &tombstones).await;
-            // Let the caller return before the silent members are told. Sending fails only if the client is gone.
+            // Let the caller return now, so that it does not wait for the silent members. `done.send` fails only if the
+            // caller has stopped waiting.
             let _ = done.send(());
             resolver.send_tombstones(&late, &repository, &tombstones).await;
         });
@@ -40,13 +42,16 @@ impl NameResolver {
         let _ = announced.await;
     }
 
-    /// Ends this node's announced change of a repository, and returns the tombstones of the digests that it deleted.
+    /// Returns the tombstones of the digests that this node has just deleted from a repository. Also records that this
+    /// node has finished changing the repository.
     fn take_tombstones(&self, repository: &RepositoryName) -> Vec<NameChange> {
         let Ok(view) = self.peers.registry.stored().view() else { return Vec::new() };
         let tombstone = |digest: &Digest| {
             let change = view.change(repository, &Reference::Digest(digest.clone())).ok()?;
             change.filter(|change| change.target.is_none())
         };
+        // `asked` remembers the digests that this node said it was about to change. Take out those that now have a
+        // tombstone.
         self.asked
             .ends_change(repository, |digest| tombstone(digest).is_some())
             .iter()

@@ -47,8 +47,11 @@ impl Actor {
         let peer = peer_of(&contact.node);
         let reaching = self.reaching.entry(peer).or_default();
         reaching.waiting.push(done);
+        // Allow a search for the member's addresses if none is known, or if the member is behind a relay. Do not start
+        // a second search while one is running.
         reaching.may_search = !reaching.is_searching && (contact.uses_relay || contact.addresses.is_empty());
         if contact.addresses.is_empty() {
+            // Without an address the dial cannot succeed, so go to the failure handler, which starts the search.
             self.on_dial_failed(&peer);
         }
         self.dial(&peer, contact.addresses.iter().copied().map(multiaddr).collect());
@@ -105,9 +108,11 @@ impl Actor {
         let members = self.shared.members();
         let mut usage = self.shared.usage.lock();
         usage.needed = needed;
+        // Drop the expired agreements to close a connection, and the last-use times of disconnected members.
         usage.parting.retain(|_, until| now < *until);
         usage.used.retain(|node, _| members.get(node).is_some_and(|member| member.connected));
-        // Keep the connections to earlier releases, which would reconnect at once.
+        // Only members with protocol version `DIRECTORIES` or later can agree to close a connection. Older members
+        // would reconnect at once. Each candidate is paired with the time when its connection was last used.
         let closable = members.values().filter(|member| member.connected && member.protocol >= DIRECTORIES);
         let closable = closable.map(|member| member.node).filter(|node| !usage.needed.contains(node));
         let closable = closable.map(|node| (usage.used.get(&node).copied().unwrap_or_default(), node));
@@ -135,6 +140,8 @@ impl Actor {
     /// The members whose connections must stay open: the closest storage members in the key space, the members involved
     /// in relaying, and those whose connections recently carried HTTP.
     fn needed_members(&self, now: Duration) -> HashSet<NodeId> {
+        // Collect this node's relays, the members that use this node as their relay, and both ends of each connection
+        // that this node relays.
         let relayed = self.relays.values().chain(&self.reservations);
         let relayed = relayed.chain(self.circuits.iter().flatten());
         let mut needed: HashSet<NodeId> = relayed.filter_map(node_of).collect();
@@ -165,6 +172,7 @@ impl Actor {
         };
         let due = idle.iter().filter(|member| {
             let unseen = Duration::from_millis(now_ms.saturating_sub(member.seen_ms));
+            // The interval is `None` if the member is not watched, or is watched without probes.
             let probe_interval = usage.watched.get(&member.node).copied().flatten();
             needed.contains(&member.node) || probe_interval.is_some_and(|interval| unseen >= interval)
         });
