@@ -219,7 +219,8 @@ pub(crate) fn encode_entry(entry: &RaftEntry) -> Vec<u8> {
 
 /// Decodes an entry.
 ///
-/// # Errors If the bytes are not an entry of a known version.
+/// # Errors
+/// If the bytes are not an entry of a known version.
 pub(crate) fn decode_entry(bytes: &Bytes) -> Result<RaftEntry, FormatError> {
     let bad = FormatError("entry of the log");
     let (version, mut rest) = bytes.split_first().ok_or(bad)?;

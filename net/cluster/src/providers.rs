@@ -16,7 +16,8 @@ const ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 impl Cluster {
     /// The nodes that have a blob or manifest now. A node that does not answer is left out.
     ///
-    /// # Errors [`ClusterError::Alone`], or the registry's metadata cannot be read.
+    /// # Errors
+    /// [`ClusterError::Alone`], or the registry's metadata cannot be read.
     pub fn providers<'a>(&'a self, digest: &'a Digest) -> BoxFuture<'a, Result<Vec<Provider>, ClusterError>> {
         Box::pin(async move {
             let member = self.member().ok_or(ClusterError::Alone)?;

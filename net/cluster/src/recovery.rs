@@ -20,7 +20,8 @@ use crate::membership::MemberChanges;
 impl Cluster {
     /// Makes this node the only member. The token stays valid, and other nodes can join with an empty data directory.
     ///
-    /// # Errors [`ClusterError::NotRecovered`] if the cluster has a quorum, or another running member has later
+    /// # Errors
+    /// [`ClusterError::NotRecovered`] if the cluster has a quorum, or another running member has later
     /// changes. In that case nothing was changed.
     pub fn recover(self: &Arc<Self>) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {

@@ -135,12 +135,10 @@ impl User {
 pub struct Identity {
     /// The provider, or `ldap`.
     pub issuer: String,
-    // The provider's id for the user. The provider never reuses an id for another user.
-    /// The user there; never given to another one.
+    /// The provider's id for the user. The provider never reuses an id for another user.
     pub subject: String,
-    // An LDAP entry can be deleted and created again under the same name. If `subject` is only that name, this field
-    // distinguishes the two entries.
-    /// If the subject is only the name of an LDAP entry: what tells that entry from a later one of the same name.
+    /// An LDAP entry can be deleted and created again under the same name. If `subject` is only that name, this field
+    /// distinguishes the two entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<String>,
 }
@@ -151,8 +149,7 @@ pub struct Identity {
 pub enum Role {
     /// May do everything in the organisation's repositories and manage its members, teams and robots.
     Owner,
-    // A member may pull, and also has the permissions of the member's teams.
-    /// May pull, and what the teams of the member may.
+    /// A member may pull, and also has the permissions of the member's teams.
     Member,
 }
 
@@ -167,9 +164,8 @@ pub struct Organisation {
     /// The teams by name.
     #[serde(default)]
     pub teams: BTreeMap<String, Team>,
-    // Maps a team's name to the OpenID groups whose users belong to the team. This is not a field of `Team`, because
-    // older releases refuse unknown fields there.
-    /// By team, the groups of the OpenID provider whose users are in it. Older releases refuse further fields in a team.
+    /// Maps a team's name to the OpenID groups whose users belong to the team. This is not a field of `Team`, because
+    /// older releases refuse unknown fields there.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, BTreeSet<String>>,
 }
@@ -221,9 +217,8 @@ pub struct Token {
     pub signing_secret: Option<String>,
 }
 
-// Selects the workloads, such as CI jobs, that may log in as a robot. A workload proves its identity with an OpenID
-// Connect token from its platform.
-/// Workloads, by the OpenID Connect tokens that their platform gives them.
+/// Selects the workloads, such as CI jobs, that may log in as a robot. A workload proves its identity with an OpenID
+/// Connect token from its platform.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {

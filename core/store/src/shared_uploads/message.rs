@@ -111,8 +111,12 @@ pub(super) enum UploadProblem {
     /// Another request has taken over the upload.
     Fenced,
     /// The write does not begin at the end of the upload, which has `held` bytes.
-    Offset { held: u64 },
-    TooLarge { limit: u64 },
+    Offset {
+        held: u64,
+    },
+    TooLarge {
+        limit: u64,
+    },
     DiskFull,
     Other(String),
 }
