@@ -42,6 +42,18 @@ fn an_upgraded_node_shows_its_steps_for_thirty_days() {
 }
 
 #[test]
+fn a_node_of_the_previous_release_gets_only_its_own_steps() {
+    let mut node = Machine::new(Kind::Swarm).started();
+    node.stop();
+    std::fs::write(node.data().join("format"), "dockless data directory, format 1\ncreated by 0.3.0\n")
+        .unwrap();
+    node.start();
+    let shown = node.run(&["config"]).expect(0).stdout;
+    assert!(shown.contains("up to 0.3.0") && shown.contains("--stop-timeout 180"), "{shown}");
+    assert!(!shown.contains("If you use quotas") && !shown.contains("If you have alerts"), "{shown}");
+}
+
+#[test]
 fn a_node_of_the_first_release_gets_only_the_steps_since_then() {
     let created = ("format", "dockless data directory, format 1\ncreated by 0.2.0\n");
     for (file, text) in [created, ("upgraded", "19208d8d 1000\n")] {
