@@ -26,7 +26,6 @@ use crate::lease_file::LeaseFile;
 use crate::name::VolumeName;
 use crate::settings::Settings;
 use crate::signature::SwarmKeys;
-use crate::snapshot::Export;
 use crate::storage::{State, Storage};
 use crate::store::Pin;
 use crate::volume::{
@@ -38,6 +37,13 @@ use crate::volume::{
 ///
 /// Safety does not depend on it, because the fencing token decides.
 const LEASE_EXPIRY: Duration = Duration::from_secs(10);
+
+/// A snapshot that is being made.
+pub(crate) struct Export {
+    pub(crate) volume: VolumeName,
+    /// The bytes of its chunks.
+    pub(crate) used: u64,
+}
 
 /// The volumes of a node. The node works alone until [`Engine::join`] makes it a member of a cluster.
 pub struct Engine {

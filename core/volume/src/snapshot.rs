@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::catalog::Command;
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::compaction::Policy;
-use crate::engine::Engine;
+use crate::engine::{Engine, Export};
 use crate::error::Error;
 use crate::name::VolumeName;
 use crate::signature::signers;
@@ -67,13 +67,6 @@ struct Annotations {
     /// The description as it was signed.
     text: String,
     signatures: String,
-}
-
-/// A snapshot that is being made.
-pub(crate) struct Export {
-    pub(crate) volume: VolumeName,
-    /// The bytes of its chunks.
-    pub(crate) used: u64,
 }
 
 /// Reads the annotations of an index; `None` if it is not a snapshot.
