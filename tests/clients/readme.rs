@@ -22,6 +22,7 @@ fn section_replace_registry_3() {
     let machine = Machine::new();
     machine.docker_with(&["--bridge=docker0", "--iptables=true"]).build(&machine.sandbox, "app:1", 7);
     machine.run(&format!("cp {} dockless-image.tar", crate::image::archive().display()));
+    machine.run("docker create --name registry -v registry:/var/lib/registry app:1 true");
     machine.run(&block(README, "Replace `registry:3`"));
     machine.run("docker rm --force registry; docker rmi 127.0.0.1:5000/app:1");
     machine.run("docker run -d --name registry -p 5000:5000 -v registry:/var/lib/registry dockless");
