@@ -43,7 +43,7 @@ fn an_upgraded_node_shows_its_steps_for_thirty_days() {
 
 #[test]
 fn a_node_of_the_previous_release_gets_only_its_own_steps() {
-    let mut node = Machine::new(Kind::Swarm).started();
+    let mut node = dockless_testkit::machine::swarm::member(1, None, &[], &[]);
     node.stop();
     std::fs::write(node.data().join("format"), "dockless data directory, format 1\ncreated by 0.3.0\n")
         .unwrap();
