@@ -1,9 +1,11 @@
 //! The keys of distribution that have no key of Dockless.
 
+use dockless_oci::distribution::ROOT;
 use dockless_testkit::process::binary;
 use dockless_testkit::wait::blocking::until;
 
 use super::{Site, TAKEN_OVER};
+use crate::inside::Stored;
 use crate::inside::network::Network;
 use crate::inside::tool::contains_all;
 
@@ -82,7 +84,10 @@ fn an_old_cache_is_served_without_its_upstream_until_it_expires() {
     site.configure("", "", &format!("proxy: {{remoteurl: 'http://127.0.0.1:{}'}}", upstream.port));
     let old = site.old();
     site.serves("team/app:1", &cached);
-    until("the old cache has the layer", || site.old_layer(&cached).exists());
+    // The old registry stores each blob in the background, after it has sent it, and writes the link last.
+    let links = site.sandbox.path("volume").join(ROOT).join("repositories/team/app/_layers/sha256");
+    let is_linked = |blob: &Stored| links.join(blob.digest.hex()).join("link").exists();
+    until("the old cache has all blobs", || cached.children.iter().all(is_linked));
     drop((old, remote));
 
     let node = site.node();
