@@ -73,6 +73,8 @@ impl Replication {
         let repository = repository.clone();
         let layers = layers.clone();
         self.peers.spawn("fetch lacking layers", async move {
+            // An offer that is being stored probably brings these layers, in the order in which a rollout needs them.
+            this.state.until_offers_are_stored(&repository).await;
             if this.fetch_layers(&repository, &layers).await {
                 return;
             }

@@ -93,6 +93,21 @@ impl ReplicaState {
         Releasing { state: self, _alone }
     }
 
+    /// Waits for the offers of a repository that are being stored now, but not for later ones.
+    pub(super) async fn until_offers_are_stored(&self, repository: &RepositoryName) {
+        let responses: Vec<_> = {
+            let jobs = self.jobs.lock();
+            jobs.values()
+                .filter(|job| job.repository == *repository)
+                .map(|job| job.response.clone())
+                .collect()
+        };
+        for mut response in responses {
+            // An error means that the job was cancelled, which ends it too.
+            let _ = response.wait_for(Option::is_some).await;
+        }
+    }
+
     /// Whether this node is giving up a repository, or any of these `parts`. It must not confirm them then: otherwise
     /// two nodes could each delete their replica, relying on the other's.
     pub(super) fn is_giving_up(&self, repository: &RepositoryName, parts: Option<Parts>) -> bool {
