@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use self::unsaved::{Change, Unsaved};
 use super::local::open::{OpenError, TABLES, TABLES_UNFINISHED, upgrade};
-use crate::answer::OrphanBlob;
+use crate::answer::{OrphanBlob, Totals};
 use crate::apply::{load, trim_events};
 use crate::command::{Command, JournalEntry};
 use crate::error::LedgerError;
@@ -172,7 +172,13 @@ impl Replica {
             for key in [meta::APPLIED, meta::EVENTS_FROM, meta::MEMBER, meta::PROGRESS] {
                 tables.delete(Table::Meta, key)?;
             }
-            Ok(())
+            let totals = tables.get(Table::Meta, meta::TOTALS)?;
+            let totals = totals.map(|value| Totals::decode(&value)).transpose()?.unwrap_or_default();
+            if totals.orphans == 0 {
+                return tables.delete(Table::Meta, meta::TOTALS).map(drop);
+            }
+            let totals = Totals { orphans: totals.orphans, ..Totals::default() };
+            tables.put(Table::Meta, meta::TOTALS, &totals.encode())
         })?;
         unsaved.checkpoint(&self.tables)?;
         Ok(self.publish_view()?)

@@ -114,10 +114,11 @@ fn a_cleared_replica_keeps_only_its_own_files() {
     let simulation = Simulation::new(1);
     let replica = open(simulation.runtime(), "/a");
     replica.apply_local(1, &Command::ExpectBlob { digest: sample::digest("file") }).unwrap();
-    apply_all(&replica, &[sample::link("a", "x"), sample::unlink("a", "x")]);
+    apply_all(&replica, &[sample::link("a", "x"), sample::unlink("a", "x"), sample::link("a", "y")]);
     replica.clear().unwrap();
     let view = replica.view();
-    assert_eq!((view.index(), replica.progress().unwrap(), view.totals().unwrap().orphans), (0, None, 2));
+    assert_eq!((view.index(), replica.progress().unwrap()), (0, None));
+    assert_eq!(view.totals().unwrap(), Totals { orphans: 2, ..Totals::default() });
     assert_eq!(view.events(0, 10).unwrap(), []);
     let applied = apply_all(&replica, &[sample::link("a", "x")]);
     assert!(matches!(applied[0].outcome.as_deref(), Ok([Event::BlobLinked { .. }])), "{applied:?}");
