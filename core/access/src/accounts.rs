@@ -838,14 +838,14 @@ impl Accounts {
                     };
                     return Err(AccountError::Unknown(why));
                 }
-                let adds_wildcard = public && text.contains('*');
+                let adds_wildcard = public && !is_listed && text.contains('*');
                 if adds_wildcard && patterns.len() >= PUBLIC_PATTERNS_MAX {
                     let why =
                         format!("there are {PUBLIC_PATTERNS_MAX} public patterns already: combine some");
                     return Err(AccountError::Invalid(why));
                 }
                 // Limit each owner to a share of the wildcard patterns. Administrators are exempt.
-                if adds_wildcard && !is_listed && !caller.is_administrator() {
+                if adds_wildcard && !caller.is_administrator() {
                     let owner = namespace_of(text);
                     let of_owner =
                         patterns.iter().filter(|listed| namespace_of(listed.as_str()) == owner).count();
