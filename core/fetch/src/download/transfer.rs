@@ -114,7 +114,7 @@ impl Drop for Upload {
 impl Transfer {
     /// Runs the transfer; returns the blob, open for reading.
     ///
-    /// Fails with [`Error::DiskFull`] if the blob does not fit. Its readers can then [continue](super::pass_through)
+    /// Fails with [`Error::DiskFull`] if the blob does not fit. Its readers can then continue
     /// directly from a source.
     pub(crate) async fn run(mut self) -> Result<Blob, TransferError> {
         let stored = self.store().await;
