@@ -113,6 +113,33 @@ fn the_previous_image_is_refused_until_the_holder_counts_as_absent() {
 }
 
 #[test]
+fn a_refused_change_is_not_awaited_when_its_member_goes_away() {
+    for is_push in [false, true] {
+        play(swarm(3, 3), "swarm.acknowledge = 1\n", async move |scene| {
+            scene.push(0, APP, "v1", IMAGE).await;
+            scene.group.settle().await.unwrap();
+            scene.wait(5).await;
+            let writer = scene.group.host(2);
+            if is_push {
+                let manifest = &scene.users.images[PLATFORM].manifest;
+                let other_image = format!("\"{}\"", manifest.digest);
+                let headers = [("content-type", manifest.media_type.as_str()), ("if-match", &other_image)];
+                let target = format!("/v2/{APP}/manifests/v1");
+                let caller = scene.users.caller("root");
+                writer.send(&caller, "PUT", &target, &headers, manifest.bytes.clone()).await.expect(412);
+            } else {
+                let tag = Change::SetTag { repository: APP, tag: "v1", image: PLATFORM };
+                scene.users.change(writer, tag).await.expect(404);
+            }
+            scene.wait(1).await;
+            scene.group.inflict(2, Fault::Kill);
+            scene.wait(2).await;
+            assert_eq!(scene.timed_pull(1, IMAGE).await, 0);
+        });
+    }
+}
+
+#[test]
 fn a_pull_gets_the_new_image_if_its_holder_returns_in_time() {
     play(swarm(2, 2), "swarm.acknowledge = 1\n", async |scene| {
         scene.lose_the_only_holder(0, &[1]).await;

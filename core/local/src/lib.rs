@@ -38,7 +38,8 @@ pub use error::Error;
 pub use fetch::Fetch;
 pub use keep::{Keep, Retention};
 pub use names::{
-    AwaitedImage, BlobLink, Copies, Freshness, LatestBuild, ListOf, NameSync, Names, NamesError,
+    AnnouncedChange, AwaitedImage, BlobLink, Copies, Freshness, LatestBuild, ListOf, NameSync, Names,
+    NamesError,
 };
 pub use page::{PAGE_ITEMS_MAX, Page, scan};
 pub use quota::{QuotaUse, Quotas};

@@ -190,8 +190,11 @@ pub trait Names: Send + Sync {
     ///
     /// # Errors
     /// Why this node must not change them now.
-    async fn before_change(&self, repository: &RepositoryName, names: &[Reference])
-    -> Result<(), NamesError>;
+    async fn before_change(
+        &self,
+        repository: &RepositoryName,
+        names: &[Reference],
+    ) -> Result<AnnouncedChange, NamesError>;
 
     /// Announces that this node has set names or received content. Returns when the required number of nodes have
     /// replicas.
@@ -319,8 +322,8 @@ impl NameSync {
         repository: &RepositoryName,
         mut names: Vec<Reference>,
         manifest: Option<&Digest>,
-    ) -> Result<(), Error> {
-        let Some(others) = &self.0 else { return Ok(()) };
+    ) -> Result<AnnouncedChange, Error> {
+        let Some(others) = &self.0 else { return Ok(AnnouncedChange::default()) };
         names.extend(manifest.cloned().map(Reference::Digest));
         others.before_change(repository, &names).await.map_err(Error::from)
     }
@@ -338,6 +341,21 @@ impl NameSync {
         if let Err(error) = others.deleted(repository).await {
             tracing::warn!(%repository, %error, "replicating a deletion failed; some members may serve the content until it reaches them");
         }
+    }
+}
+
+/// A change that other nodes expect from this node. Keep it until the change is in the ledger: if it is dropped before,
+/// they are told that the change was not made.
+#[derive(Default)]
+#[must_use]
+pub struct AnnouncedChange {
+    _guard: Option<Box<dyn Send + Sync>>,
+}
+
+impl AnnouncedChange {
+    /// Dropping `guard` tells the other nodes, if that is necessary.
+    pub fn new(guard: impl Send + Sync + 'static) -> Self {
+        Self { _guard: Some(Box::new(guard)) }
     }
 }
 

@@ -29,7 +29,12 @@ impl<'a> DatedTags<'a> {
     /// Fetches the latest change of a tag from the other nodes, and returns the image that the tag points to.
     pub(crate) async fn current(&self, tag: &Tag) -> Result<Option<Digest>, Error> {
         let repository = &self.context.repository;
-        self.pusher.fetcher.names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
+        let _announced = self
+            .pusher
+            .fetcher
+            .names
+            .before_change(repository, vec![Reference::Tag(tag.clone())], None)
+            .await?;
         Ok(self.pusher.local.view()?.tag(repository, tag)?)
     }
 

@@ -127,7 +127,7 @@ impl Deleter {
             self.local.writable()?;
             // Fetch the latest changes first, because other nodes may have set tags that point to the manifest.
             self.fetcher.names.refresh_list(repository).await?;
-            self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
+            let _announced = self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
             let tags = self.local.view()?.tags_of(repository, digest, NAMED_TAGS_MAX)?;
             let command = Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
             if self.local.settings().has_immutable(repository) {
@@ -232,7 +232,7 @@ impl Deleter {
         if links.is_empty() {
             return self.fetcher.unless_unreachable(repository, Some(&name), Err(Error::BlobUnknown)).await;
         }
-        self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
+        let _announced = self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
         let parents: BTreeSet<_> = links.iter().filter_map(|link| link.referenced_by.clone()).collect();
         if !parents.is_empty() {
             // Fetch the latest changes of the manifests that reference the blob. This node may know that such a

@@ -103,11 +103,11 @@ pub use dockless_fetch::{
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_local::gc::eviction::ReplicaHolders;
 pub use dockless_local::{
-    Actor, AwaitedImage, BackupTimes, BlobBody, BlobContent, BlobLink, Collector, Copies, DeletedTags, Error,
-    Freshness, FrozenVolumes, GuessedTimes, ImmutableTags, LatestBuild, ListOf, Manifest, ManifestHead,
-    Membership, Names, NamesError, PAGE_ITEMS_MAX, Page, Quota, QuotaUse, Requester, SMALL_BYTES_MAX,
-    ScrubStatus, SharedKeys, StorageSettings, Uploads, VolumeSize, VolumeStorage, gc, is_bucket,
-    signature_subject, signature_tags,
+    Actor, AnnouncedChange, AwaitedImage, BackupTimes, BlobBody, BlobContent, BlobLink, Collector, Copies,
+    DeletedTags, Error, Freshness, FrozenVolumes, GuessedTimes, ImmutableTags, LatestBuild, ListOf, Manifest,
+    ManifestHead, Membership, Names, NamesError, PAGE_ITEMS_MAX, Page, Quota, QuotaUse, Requester,
+    SMALL_BYTES_MAX, ScrubStatus, SharedKeys, StorageSettings, Uploads, VolumeSize, VolumeStorage, gc,
+    is_bucket, signature_subject, signature_tags,
 };
 pub use dockless_meta::BinScope;
 pub use dockless_meta::command::TagCondition;

@@ -184,7 +184,7 @@ impl Pusher {
 
         // Get the latest changes of the tags, and the referenced content, from other nodes.
         let names: Vec<Reference> = tags.iter().cloned().map(Reference::Tag).collect();
-        self.fetcher.names.before_change(repository, names, Some(&digest)).await?;
+        let _announced = self.fetcher.names.before_change(repository, names, Some(&digest)).await?;
         self.fetcher.adopt(context, &parsed.facts).await?;
         self.replicas.store_skipped_layers(context, &digest, &parsed.facts).await?;
         let missing = self.count_missing(repository, &digest, &parsed.facts).await?;
@@ -413,7 +413,8 @@ impl Pusher {
     ) -> BoxFuture<'a, Result<Copies, Error>> {
         Box::pin(async move {
             self.local.writable()?;
-            self.fetcher
+            let _announced = self
+                .fetcher
                 .names
                 .before_change(repository, vec![Reference::Tag(tag.clone())], Some(digest))
                 .await?;

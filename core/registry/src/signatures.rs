@@ -45,7 +45,8 @@ impl Pusher {
         let rules = self.policy.policy_rules(repository);
         for _ in 0..ATTEMPTS_MAX {
             // Fetch the latest change of the tag from the other members, so that this write supersedes it.
-            self.fetcher.names.before_change(repository, vec![request.reference.clone()], None).await?;
+            let _announced =
+                self.fetcher.names.before_change(repository, vec![request.reference.clone()], None).await?;
             let current = self.local.view()?.tag(repository, tag)?;
             let mut merged = None;
             if let Some(current) = &current {

@@ -14,6 +14,7 @@
 //! - [`inventory`] finds what is left of a repository that is being deleted.
 //! - [`absent_holders`] tries to reach missing replica holders before a tag is answered without them.
 //! - [`awaited`] finds tags whose newest image is only on a member that does not answer.
+//! - [`withdrawal`] tells other members that an announced change was not made.
 
 mod absence;
 mod absent_holders;
@@ -28,6 +29,7 @@ mod long_lists;
 mod recent;
 mod referrers;
 mod serve;
+mod withdrawal;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,6 +50,7 @@ use self::awaited::Announcements;
 use self::leases::Leases;
 use self::long_lists::{Arrival, LongLists};
 use self::recent::{DONE_WITHIN, RecentQueries};
+use self::withdrawal::OwnAnnouncement;
 
 /// How often a node asks other members for changes in all its repositories.
 const REFRESH_EVERY: Duration = Duration::from_secs(3600);
@@ -160,10 +163,10 @@ impl NameResolver {
 
     /// See [`dockless_registry::Names::before_change`].
     pub(crate) async fn before_change(
-        &self,
+        self: &Arc<Self>,
         repository: &RepositoryName,
         names: &[Reference],
-    ) -> Result<(), NamesError> {
+    ) -> Result<OwnAnnouncement, NamesError> {
         let deadline = self.peers.runtime.clock.monotonic() + ANNOUNCED_WITHIN;
         self.dial_lost_holders(repository, names).await;
         let mut answers =
@@ -172,12 +175,13 @@ impl NameResolver {
             Box::pin(self.await_late_holders(repository, names, "&changing", deadline, &mut answers)).await;
         }
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
+        let announcement = OwnAnnouncement::new(self.clone(), repository, names, answers.found.answered);
         self.peers.check_clock(&answers.clocks)?;
         match answers.unmerged {
             // Fail, because the new change would get an earlier timestamp than the unmerged change that it must
             // replace.
             Some((error, newest_ms)) if newest_ms >= self.peers.runtime.clock.unix_ms() => Err(error.into()),
-            _ => Ok(()),
+            _ => Ok(announcement),
         }
     }
 

@@ -400,7 +400,7 @@ impl Pruner {
     ) -> Result<(), Error> {
         self.local.writable()?;
         let name = Reference::Tag(tag.clone());
-        self.fetcher.names().before_change(repository, vec![name.clone()], None).await?;
+        let _announced = self.fetcher.names().before_change(repository, vec![name.clone()], None).await?;
         let earliest_ms = self.local.runtime.clock.unix_ms().saturating_sub(millis(BACKDATED_MAX));
         let stamp = Stamp { time_ms: earliest_ms.max(changed_ms + 1), node };
         let change = NameChange {

@@ -217,7 +217,7 @@ impl LocalStorage {
         is_mirrored: bool,
     ) -> Result<(), Error> {
         self.writable()?;
-        names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
+        let _announced = names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
         if !is_mirrored && self.settings().is_immutable(repository, tag) {
             let exists = self.view()?.tag(repository, tag)?.is_some();
             return Err(if exists { Error::TagImmutable } else { Error::ManifestUnknown });

@@ -186,7 +186,7 @@ impl Removal<'_> {
         let Deleter { local, fetcher, .. } = self.deleter;
         let repository = self.repository;
         let names: Vec<_> = digests.iter().cloned().map(Reference::Digest).collect();
-        fetcher.names.before_change(repository, names.clone(), None).await?;
+        let _announced = fetcher.names.before_change(repository, names.clone(), None).await?;
         let mut changes = Vec::new();
         let mut has_new_tombstone = false;
         for name in names {

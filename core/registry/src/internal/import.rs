@@ -30,7 +30,7 @@ impl InternalRegistry {
             let (tags, only_if): (Vec<Tag>, Vec<TagCondition>) = tag.into_iter().unzip();
             // Fetch the tag's latest change from the other nodes, so that this change becomes the latest.
             let names = tags.iter().cloned().map(Reference::Tag).collect();
-            self.fetcher.names.before_change(repository, names, Some(&digest)).await?;
+            let _announced = self.fetcher.names.before_change(repository, names, Some(&digest)).await?;
             // Count the import as a use, which delays garbage collection, because the image's pulls in the other
             // registry are unknown.
             self.views.reader.note_use(repository, &Reference::Digest(digest.clone()), &digest).await;

@@ -86,6 +86,14 @@ impl NameResolver {
         self.evidence.announced.insert((repository.clone(), name.clone()), node);
     }
 
+    /// Replaces the member that is about to change a name; `None` if no member is.
+    pub(super) fn set_writer(&self, node: Option<NodeId>, repository: &RepositoryName, name: &Reference) {
+        match node {
+            Some(node) => self.note_writer(node, repository, name),
+            None => self.evidence.announced.remove(&(repository.clone(), name.clone())),
+        }
+    }
+
     /// Records the tag among the names that a member is about to change.
     pub(super) fn note_last_tag(&self, node: NodeId, repository: &RepositoryName, names: &[Reference]) {
         if let Some(tag) = names.iter().find(|name| matches!(name, Reference::Tag(_))) {

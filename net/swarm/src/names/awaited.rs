@@ -3,20 +3,27 @@
 //! A member (the *writer*) announces a change of a tag before making it. A *stamp* is the time of an event together
 //! with the member that caused it.
 
+use std::sync::Arc;
+
 use dockless_meta::{NodeId, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::Findings;
 use dockless_peers::label;
 use dockless_registry::AwaitedImage;
 use dockless_runtime::Lru;
+use parking_lot::Mutex;
 
 use super::NameResolver;
+use super::withdrawal::Withdrawal;
 
 /// The largest difference that is expected between the clocks of two members.
 const CLOCKS_DIFFER_MS: u64 = 1_000;
 
-/// The maximum number of remembered announcements.
+/// The maximum number of tags whose announcements are remembered.
 const REMEMBERED_MAX: usize = 10_000;
+
+/// The maximum number of remembered announcements of one tag.
+const OF_TAG_MAX: usize = 4;
 
 /// A member has said that it is about to change a tag.
 #[derive(Clone)]
@@ -31,12 +38,20 @@ struct Announcement {
     is_unanswered: bool,
 }
 
-/// The last announcement for each tag.
-pub(super) struct Announcements(Lru<(RepositoryName, Reference), Announcement>);
+/// The latest announcements for each tag, oldest first. Only the last one counts, unless it is withdrawn.
+pub(super) struct Announcements(Lru<(RepositoryName, Reference), Arc<Mutex<Vec<Announcement>>>>);
 
 impl Default for Announcements {
     fn default() -> Self {
         Self(Lru::new(REMEMBERED_MAX))
+    }
+}
+
+/// The image, if the `names` of an announcement are one tag and its image.
+fn announced_image(names: &[Reference]) -> Option<Digest> {
+    match names {
+        [_, Reference::Digest(image)] => Some(image.clone()),
+        _ => None,
     }
 }
 
@@ -54,30 +69,52 @@ impl NameResolver {
         tag: &Reference,
         names: &[Reference],
     ) {
-        let image = match names {
-            [_, Reference::Digest(image)] => Some(image.clone()),
-            _ => None,
-        };
+        let image = announced_image(names);
         let stamp = Stamp { time_ms: self.peers.runtime.clock.unix_ms(), node };
         let announcement =
             Announcement { stamp, before: self.latest_stamp(repository, tag), image, is_unanswered: false };
-        self.announcements.0.insert((repository.clone(), tag.clone()), announcement);
+        let of_tag =
+            self.announcements.0.get_or_insert_with(&(repository.clone(), tag.clone()), 0, Arc::default);
+        let mut of_tag = of_tag.lock();
+        if of_tag.len() == OF_TAG_MAX {
+            of_tag.remove(0);
+        }
+        of_tag.push(announcement);
+    }
+
+    /// Forgets the announcement that a member withdraws. An earlier one of the same tag counts again, because its push
+    /// may have succeeded.
+    pub(crate) fn on_withdrawal(&self, node: NodeId, withdrawal: &Withdrawal) {
+        let repository = &withdrawal.repository;
+        let names = withdrawal.names();
+        let image = announced_image(&names);
+        for tag in &names {
+            let Some(of_tag) = self.announcements.0.get(&(repository.clone(), tag.clone())) else { continue };
+            let mut of_tag = of_tag.lock();
+            let Some(withdrawn) = of_tag.iter().rposition(|one| one.stamp.node == node && one.image == image)
+            else {
+                continue;
+            };
+            of_tag.remove(withdrawn);
+            self.set_writer(of_tag.last().map(|earlier| earlier.stamp.node), repository, tag);
+        }
     }
 
     /// Forgets an announcement if the writer has answered a lookup and is no longer pushing, because the push may have
     /// failed. Otherwise records whether the member left the lookup unanswered.
     pub(super) fn update_announcement(&self, repository: &RepositoryName, tag: &Reference, found: &Findings) {
         let key = (repository.clone(), tag.clone());
-        let Some(announcement) = self.announcements.0.get(&key) else { return };
-        let writer = announcement.stamp.node;
+        let Some(of_tag) = self.announcements.0.get(&key) else { return };
+        let Some(writer) = of_tag.lock().last().map(|announcement| announcement.stamp.node) else { return };
         let has_answered = found.answered.contains(&writer);
         if has_answered && !self.locator.writers(repository).contains(&writer) {
             self.announcements.0.remove(&key);
             return;
         }
-        let is_unanswered = !has_answered && found.silent.contains(&writer);
-        if is_unanswered != announcement.is_unanswered {
-            self.announcements.0.insert(key, Announcement { is_unanswered, ..announcement });
+        if let Some(announcement) = of_tag.lock().last_mut()
+            && announcement.stamp.node == writer
+        {
+            announcement.is_unanswered = !has_answered && found.silent.contains(&writer);
         }
     }
 
@@ -97,7 +134,8 @@ impl NameResolver {
         {
             return None;
         }
-        let announcement = self.announcements.0.get(&(repository.clone(), Reference::Tag(tag.clone())))?;
+        let of_tag = self.announcements.0.get(&(repository.clone(), Reference::Tag(tag.clone())))?;
+        let announcement = of_tag.lock().last()?.clone();
         if announcement.image.as_ref() == Some(image) {
             return None;
         }

@@ -8,7 +8,7 @@ use dockless_meta::NodeId;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    AwaitedImage, BlobLink, Copies, Error, Freshness, LatestBuild, ListOf, Names, NamesError,
+    AnnouncedChange, AwaitedImage, BlobLink, Copies, Error, Freshness, LatestBuild, ListOf, Names, NamesError,
 };
 use dockless_runtime::async_trait;
 
@@ -80,12 +80,12 @@ impl Names for Swarm {
         &self,
         repository: &RepositoryName,
         names: &[Reference],
-    ) -> Result<(), NamesError> {
-        let Some(running) = self.running_for(repository) else { return Ok(()) };
+    ) -> Result<AnnouncedChange, NamesError> {
+        let Some(running) = self.running_for(repository) else { return Ok(AnnouncedChange::default()) };
         if running.locator.replicas().is_leaving() {
             return Err(NamesError::Leaving);
         }
-        running.names.before_change(repository, names).await
+        running.names.before_change(repository, names).await.map(AnnouncedChange::new)
     }
 
     async fn pushed(&self, repository: &RepositoryName) -> Result<Copies, NamesError> {

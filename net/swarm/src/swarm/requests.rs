@@ -223,6 +223,11 @@ impl Running {
                 self.peers.merge_departures(&departed);
                 Ok(Response::json(&true))
             }
+            "withdrawal" if is_post => {
+                let withdrawal = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
+                self.names.on_withdrawal(*node, &withdrawal);
+                Ok(Response::json(&true))
+            }
             // The member asks for the last place in the chain of nodes that pull from a repository.
             "ticket" if is_post => {
                 let asked = serde_json::from_slice::<TicketRequest>(&request.body).ok();

@@ -1,0 +1,88 @@
+//! Takes back the announcement of a change of tags that was not made, such as a refused push.
+//!
+//! Otherwise, if this node then went away, other members would assume that it has a newer image, and fail pulls of
+//! these tags: see [`super::awaited`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dockless_meta::{NodeId, Stamp};
+use dockless_oci::{Reference, RepositoryName};
+use dockless_peers::post;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use super::NameResolver;
+
+/// The time limit for telling a member.
+const TOLD_WITHIN: Duration = Duration::from_secs(10);
+
+/// The body of `POST /peer/v1/withdrawal`.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Withdrawal {
+    pub(super) repository: RepositoryName,
+    /// The names of the announcement, in its order.
+    names: Vec<String>,
+}
+
+impl Withdrawal {
+    pub(super) fn names(&self) -> Vec<Reference> {
+        self.names.iter().filter_map(|name| Reference::parse(name).ok()).collect()
+    }
+}
+
+/// An announcement of this node. When it is dropped, it is withdrawn unless one of its tags has changed.
+pub(crate) struct OwnAnnouncement {
+    resolver: Arc<NameResolver>,
+    withdrawal: Withdrawal,
+    /// The members that have received the announcement.
+    receivers: BTreeSet<NodeId>,
+    /// The latest change of each tag at the time of the announcement.
+    stamps_before: Vec<Option<Stamp>>,
+}
+
+impl OwnAnnouncement {
+    pub(super) fn new(
+        resolver: Arc<NameResolver>,
+        repository: &RepositoryName,
+        names: &[Reference],
+        mut receivers: BTreeSet<NodeId>,
+    ) -> Self {
+        receivers.remove(&resolver.peers.discovery.id());
+        let names = names.iter().map(ToString::to_string).collect();
+        let withdrawal = Withdrawal { repository: repository.clone(), names };
+        let stamps_before = stamps_of_tags(&resolver, &withdrawal).unwrap_or_default();
+        Self { resolver, withdrawal, receivers, stamps_before }
+    }
+}
+
+/// The latest change of each tag among the names; `None` if the ledger cannot be read.
+fn stamps_of_tags(resolver: &NameResolver, withdrawal: &Withdrawal) -> Option<Vec<Option<Stamp>>> {
+    let view = resolver.peers.registry.stored().view().ok()?;
+    let mut stamps = Vec::new();
+    for tag in withdrawal.names().iter().filter(|name| matches!(name, Reference::Tag(_))) {
+        let change = view.change(&withdrawal.repository, tag).ok()?;
+        stamps.push(change.map(|change| change.stamp));
+    }
+    Some(stamps)
+}
+
+impl Drop for OwnAnnouncement {
+    fn drop(&mut self) {
+        if self.stamps_before.is_empty() {
+            return;
+        }
+        let stamps = stamps_of_tags(&self.resolver, &self.withdrawal);
+        if stamps.as_ref() != Some(&self.stamps_before) {
+            return;
+        }
+        let request = post("/peer/v1/withdrawal", &self.withdrawal);
+        let receivers = std::mem::take(&mut self.receivers);
+        let client = self.resolver.peers.client.clone();
+        self.resolver.peers.spawn("withdraw an announcement", async move {
+            // A member that misses this, or runs release 0.3.0, keeps the announcement. That is the cautious side.
+            join_all(receivers.iter().map(|node| client.ask(node, request.clone(), TOLD_WITHIN))).await;
+        });
+    }
+}
