@@ -11,6 +11,7 @@ mod names;
 mod reconnections;
 mod removals;
 mod replication;
+mod rollouts;
 mod rules;
 mod safety;
 mod shortened;
@@ -25,7 +26,7 @@ use serde_json::{Value, json};
 
 use crate::change::{Change, INDEX, PLATFORM, REFERRER, Upload, Users};
 use crate::group::Group;
-use crate::host::{Caller, shown};
+use crate::host::{Caller, Host, shown};
 use crate::observation::{Observer, Seen};
 use crate::plan::{APP, Fault, Kind, Setup};
 use crate::run::simulate;
@@ -63,6 +64,14 @@ fn play_with_seed(
 fn descriptions(plan: &Value) -> Vec<String> {
     let effects = plan["effects"].as_array().unwrap().iter();
     effects.map(|effect| effect["description"].as_str().unwrap().to_owned()).collect()
+}
+
+/// The sum of the series that begin with `name`.
+async fn metric(host: &Host, name: &str) -> usize {
+    let metrics = host.send(&Caller::Owner, "GET", "/metrics", &[], Bytes::new()).await.expect(200);
+    let metrics = String::from_utf8_lossy(&metrics.body);
+    let lines = metrics.lines().filter(|line| line.starts_with(name));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum()
 }
 
 fn swarm(members: usize, copies: usize) -> Setup {

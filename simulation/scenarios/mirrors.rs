@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_runtime::simulation::Random;
 use dockless_testkit::{Content, ImageBuilder};
 use futures_util::future::{join, join_all};
 
-use super::{APP, Caller, Change, Fault, Group, IMAGE, Observer, Seen, Upload, Users, play_with_seed, swarm};
+use super::{APP, Change, Fault, Group, IMAGE, Observer, Seen, Upload, Users, metric, play_with_seed, swarm};
 use crate::host::Host;
 
 const MEMBERS: usize = 4;
@@ -27,14 +26,6 @@ async fn start_upstream(group: &Group, seed: u64) -> (Host, Users) {
 
 async fn pull(users: &Users, host: &Host) {
     assert_eq!(Observer { users, host }.pull(&format!("up.lan/{APP}"), "v1").await, Ok(Seen::Image(IMAGE)));
-}
-
-/// The sum of the series that begin with `name`.
-async fn metric(host: &Host, name: &str) -> usize {
-    let metrics = host.send(&Caller::Owner, "GET", "/metrics", &[], Bytes::new()).await.expect(200);
-    let metrics = String::from_utf8_lossy(&metrics.body);
-    let lines = metrics.lines().filter(|line| line.starts_with(name));
-    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum()
 }
 
 /// The later pulls arrive when the manifest has been downloaded, but is not on a disk yet.

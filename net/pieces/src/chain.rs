@@ -28,6 +28,9 @@ use crate::laggards::Laggards;
 use crate::place::{AHEAD_BY, Place, Role};
 use crate::queue::{PREDECESSORS, Ticket};
 
+/// The maximum number of nodes in a chain without tickets. With more, not all of them are each other's neighbours.
+pub const UNQUEUED_NODES_MAX: usize = 16;
+
 /// The minimum number of pieces in the first trial.
 const TRIAL_PIECES: u64 = 4;
 /// The minimum duration of the first trial. A shorter trial would measure the buffers instead of the link.
@@ -312,9 +315,6 @@ pub struct Chain<P> {
 }
 
 impl<P: Copy + Ord> Chain<P> {
-    /// The maximum number of nodes in a chain without tickets. With more, not all of them are each other's neighbours.
-    const NODES_MAX: usize = 16;
-
     /// `seed` should differ between nodes.
     #[must_use]
     pub fn new(seed: u64) -> Self {
@@ -378,6 +378,12 @@ impl<P: Copy + Ord> Chain<P> {
             Queueing::Due(after) if self.is_beginning() => Some(after),
             _ => None,
         }
+    }
+
+    /// Whether a queue has given this node a place in this pull.
+    #[must_use]
+    pub fn has_ticket(&self) -> bool {
+        self.queueing.ticket().is_some()
     }
 
     /// Whether the caller should ask for another ticket, and connect to the nodes that the ticket names.
@@ -478,7 +484,9 @@ impl<P: Copy + Ord> Chain<P> {
         if self.is_beginning() && survey.nearest > Some(DISTANT_FROM) {
             self.phase = Phase::Aside;
         }
-        let is_too_long = self.queueing.ticket().is_none() && survey.receivers >= Self::NODES_MAX;
+        // A node that may still get a ticket must not give up, because its neighbours would do the same.
+        let awaits_ticket = self.first_ticket_due().is_some() || matches!(self.queueing, Queueing::Missed);
+        let is_too_long = !self.has_ticket() && !awaits_ticket && survey.receivers >= UNQUEUED_NODES_MAX;
         if survey.has_no_chain || is_too_long {
             self.phase = Phase::NoChain;
         }
@@ -711,6 +719,20 @@ mod tests {
         assert_eq!(last.number, 9);
         chain.on_skip(last);
         assert_eq!(chain.role(), Role::Aside);
+    }
+
+    #[test]
+    fn a_node_among_many_gives_up_the_chain_only_when_no_ticket_can_come() {
+        let survey = Survey { piece_bytes: PIECE, receivers: UNQUEUED_NODES_MAX, ..Survey::default() };
+        let mut chain = Chain::<char>::new(1);
+        chain.update(TICK, 0, &survey);
+        assert_eq!(chain.role(), Role::Unplaced, "its first request is under way");
+        chain.on_missed_ticket();
+        chain.update(2 * TICK, PIECE, &survey);
+        assert_eq!(chain.role(), Role::Unplaced, "it asks again");
+        chain.on_ticket(2 * TICK, None);
+        chain.update(3 * TICK, PIECE, &survey);
+        assert_eq!(chain.role(), Role::NoChain);
     }
 
     #[test]

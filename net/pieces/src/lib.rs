@@ -19,7 +19,7 @@ mod simulation;
 mod slots;
 mod traffic;
 
-pub use chain::{Chain, Survey};
+pub use chain::{Chain, Survey, UNQUEUED_NODES_MAX};
 pub use control::Control;
 pub use exchange::{Due, Exchange, INBOUND_MAX, Status, Urgency};
 pub use laggards::Laggards;

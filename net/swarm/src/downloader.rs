@@ -10,6 +10,7 @@ mod holder;
 mod manifest;
 mod progress;
 mod ranges;
+mod whole_image;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use self::delta::DeltaTrees;
 use self::holder::Suspects;
 use self::progress::DirectDownloads;
 use self::ranges::PartHolders;
+use self::whole_image::WholeImages;
 use crate::leftovers::Leftovers;
 use crate::names::NameResolver;
 
@@ -41,6 +43,7 @@ pub(crate) struct Downloader {
     /// The members to ask for a byte range or the index of a layer.
     part_holders: PartHolders,
     delta_trees: DeltaTrees,
+    whole_images: WholeImages,
     /// The progress of the downloads that come from a single member.
     pub(crate) direct: DirectDownloads,
 }
@@ -53,7 +56,7 @@ impl Downloader {
         leftovers: Arc<Leftovers>,
         pieces: Arc<Pieces>,
     ) -> Arc<Self> {
-        let (suspects, part_holders, delta_trees, direct) = Default::default();
+        let (suspects, part_holders, delta_trees, whole_images, direct) = Default::default();
         Arc::new(Self {
             peers,
             locator,
@@ -63,6 +66,7 @@ impl Downloader {
             suspects,
             part_holders,
             delta_trees,
+            whole_images,
             direct,
         })
     }

@@ -34,8 +34,9 @@ use crate::stream::IncomingStream;
 /// The time limit from the first packet to an established connection. Half of it is enough between continents.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// The maximum number of incoming HTTP connections that are queued for the server.
-const WAITING_MAX: usize = 64;
+/// The maximum number of incoming HTTP connections that are queued for the server. In a rollout, each member may ask
+/// one holder about a dozen layers at the same moment.
+const WAITING_MAX: usize = 1_024;
 
 /// The HTTP connections that other members open. Ends when the node leaves the swarm.
 pub struct Incoming {

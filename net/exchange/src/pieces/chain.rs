@@ -84,6 +84,11 @@ impl Pieces {
         let Some((keeper, repository)) = self.ticketing.queue.lock().clone() else { return };
         let pieces = self.clone();
         self.peers.spawn("last place in a chain", async move {
+            // If the first keeper was lost before it issued a ticket, the other nodes are at the next one.
+            let has_ticket = pieces.chain.lock().has_ticket();
+            let keeper =
+                if has_ticket { keeper } else { pieces.queues.keeper(&repository).unwrap_or(keeper) };
+            *pieces.ticketing.queue.lock() = Some((keeper, repository.clone()));
             let ticket = pieces.queues.take(keeper, &repository).await;
             // Check again, because another pull may have begun meanwhile.
             let mut chain = pieces.chain.lock();
@@ -95,7 +100,7 @@ impl Pieces {
     }
 
     /// Whether this node has predecessors in a chain, or is waiting for a ticket.
-    pub(super) fn is_queued(&self) -> bool {
+    pub fn is_queued(&self) -> bool {
         let chain = self.chain.lock();
         !chain.predecessors().is_empty()
             || chain.wants_last_place()

@@ -298,6 +298,8 @@ impl PieceDownload {
         // The value of `waited` when the senders were last seen busy with other blobs or receivers. The timeout starts
         // anew then.
         let mut busy_at = Duration::ZERO;
+        // The time in which the chain has sent more urgent blobs. It is not a part of `waited`.
+        let mut deferred = Duration::ZERO;
         while waited < (busy_at + PROGRESS_WITHIN).min(TURN_WITHIN) {
             let other_blobs_before = other_blobs_bytes();
             let of_receivers_before = self.blob.pieces_of_receivers();
@@ -310,8 +312,19 @@ impl PieceDownload {
             if let Ok(news) = timeout(&*self.pieces.peers.runtime.clock, ASKED_WITHIN, news).await {
                 return news.is_some();
             }
-            waited += ASKED_WITHIN;
             let other_blobs_arrive = other_blobs_bytes() != other_blobs_before;
+            // On slow links, a layer that is fetched ahead gets no piece for long. If the nodes of a chain took that for
+            // a stall, all would turn to the holder at once.
+            if other_blobs_arrive && self.blob.review(|exchange| exchange.is_deferred_in_chain()) {
+                deferred += ASKED_WITHIN;
+                if deferred >= TURN_WITHIN {
+                    // Get priority before the registry gives the download up.
+                    self.blob.awaited();
+                }
+                self.connect_again();
+                continue;
+            }
+            waited += ASKED_WITHIN;
             if other_blobs_arrive && self.blob.is_offered()
                 || self.blob.pieces_of_receivers() > of_receivers_before
                 || self.has_busy_sender()
@@ -336,6 +349,7 @@ impl PieceDownload {
             let awaits_parent = self.blob.review(|exchange| exchange.is_following());
             let has_stalled = has_begun && !other_blobs_arrive && !awaits_parent;
             if has_stalled || waited > TURN_WITHIN / 3 {
+                tracing::debug!(digest = %self.blob.digest, ?waited, "no piece arrives; asking all neighbours");
                 self.blob.ask_all();
             }
             // Members that had no pieces before may have some now.

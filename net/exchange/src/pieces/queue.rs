@@ -11,9 +11,10 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_peers::wire::{TicketAnswer, TicketRequest, key_of};
-use dockless_peers::{Asked, Peers, SILENT_AFTER, compat, post};
-use dockless_pieces::{PREDECESSORS, Queue, Ticket};
+use dockless_peers::{Asked, GONE_AFTER, Peers, SILENT_AFTER, compat, post};
+use dockless_pieces::{PREDECESSORS, Queue, Ticket, UNQUEUED_NODES_MAX};
 use dockless_runtime::Lru;
+use dockless_transport::Member;
 use parking_lot::Mutex;
 
 use super::seed;
@@ -22,9 +23,9 @@ use super::seed;
 /// anyway, and finding a place by trial costs as little as a ticket.
 const MEMBERS_MIN: usize = PREDECESSORS;
 
-/// How long a pull waits for its ticket from a keeper that answers probes. The keeper may be slow, because all nodes
+/// How much longer a pull waits for its ticket if the keeper answers probes. The keeper may be slow, because all nodes
 /// ask it at the same time.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const BUSY_FOR: Duration = Duration::from_secs(3);
 
 /// The maximum number of repositories whose queues are kept.
 const QUEUES_MAX: usize = 256;
@@ -62,13 +63,20 @@ impl Queues {
         if peers.guest.is_some() || peers.registry.is_mirrored_by_any(repository) {
             return None;
         }
-        let mut near = peers.connected();
-        near.retain(|member| peers.is_near(member));
+        let near = self.near_members();
         if near.len() < MEMBERS_MIN || near.iter().any(compat::lacks_tickets) {
             return None;
         }
-        let responsive = near.iter().map(|member| member.node).filter(|node| !peers.is_unresponsive(node));
-        peers.discovery.closest_of(&key_of(repository), responsive.chain([peers.discovery.id()]), 1).pop()
+        let patience = patience_among(near.len());
+        let is_lost = |node: &NodeId| peers.is_unresponsive(node) && peers.silence(node) >= patience;
+        let candidates = near.iter().map(|member| member.node).filter(|node| !is_lost(node));
+        peers.discovery.closest_of(&key_of(repository), candidates.chain([peers.discovery.id()]), 1).pop()
+    }
+
+    fn near_members(&self) -> Vec<Member> {
+        let mut near = self.peers.connected();
+        near.retain(|member| self.peers.is_near(member));
+        near
     }
 
     /// Takes a ticket for the last place in the queue that `keeper` has for a repository.
@@ -78,12 +86,20 @@ impl Queues {
             return self.issue(own_id, repository);
         }
         let request = post("/peer/v1/ticket", &TicketRequest { repository: repository.clone() });
-        let asking = self.peers.client.ask(&keeper, request, ANSWER_MAX);
-        let (_, body) =
-            self.peers.unless_silent(&keeper, Asked::Content, SILENT_AFTER, asking).await.ok()??;
+        let patience = patience_among(self.near_members().len());
+        let asking = self.peers.client.ask(&keeper, request, patience + BUSY_FOR);
+        let (_, body) = self.peers.unless_silent(&keeper, Asked::Content, patience, asking).await.ok()??;
         let TicketAnswer { queue, number, predecessors, is_late } = serde_json::from_slice(&body).ok()?;
         let predecessors = predecessors.iter().take(PREDECESSORS).filter_map(|node| node.parse().ok());
         let predecessors = predecessors.filter(|node| *node != own_id).collect();
         Some(Ticket { queue, number, predecessors, is_late })
     }
+}
+
+/// How long a keeper may be silent before a node with this many other `members` in its zone does without it.
+///
+/// Many pulls at once can overload a keeper for seconds. Nodes that turned to another keeper then would form a second
+/// chain, and nodes without a ticket form a chain only if they are few.
+fn patience_among(members: usize) -> Duration {
+    if members > UNQUEUED_NODES_MAX { GONE_AFTER } else { SILENT_AFTER }
 }

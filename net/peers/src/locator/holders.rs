@@ -81,6 +81,8 @@ pub struct Search<'a> {
     locator: &'a Locator,
     repository: &'a RepositoryName,
     is_expected: bool,
+    /// The members to ask before the first stage.
+    favourites: Vec<Member>,
     next: SearchStage,
     asked: BTreeSet<NodeId>,
 }
@@ -113,6 +115,15 @@ impl<T> Answers<T> {
 }
 
 impl Search<'_> {
+    /// Lets the search begin with members that very probably have the content.
+    ///
+    /// While they are late, only the replica holders are asked too. In a rollout they are late because they are busy,
+    /// and if each node asked all other nodes then, those would be overloaded too.
+    #[must_use]
+    pub fn favouring(self, favourites: Vec<Member>) -> Self {
+        Self { favourites, ..self }
+    }
+
     /// Calls `ask` with further members, stage by stage, until one has the content. Slow members do not hold up the
     /// next stage.
     pub async fn run<T, F>(mut self, ask: impl Fn(Vec<Member>) -> F) -> Answers<T>
@@ -121,7 +132,7 @@ impl Search<'_> {
     {
         let peers = &*self.locator.peers;
         let has_working_upstream = peers.registry.has_working_upstream(self.repository);
-        let mut all = Answers::none();
+        let mut all = Box::pin(self.ask_favourites(&ask)).await;
         let mut asking = FuturesUnordered::new();
         let mut has_more = true;
         let mut widens_at = Duration::ZERO;
@@ -151,6 +162,34 @@ impl Search<'_> {
             }
         }
         all
+    }
+
+    async fn ask_favourites<T, F>(&mut self, ask: impl Fn(Vec<Member>) -> F) -> Answers<T>
+    where
+        F: Future<Output = Answers<T>>,
+    {
+        let favourites = std::mem::take(&mut self.favourites);
+        if favourites.is_empty() {
+            return Answers::none();
+        }
+        self.asked.extend(favourites.iter().map(|member| member.node));
+        let Self { locator, repository, .. } = *self;
+        let ask_replica_holders = async {
+            locator.peers.runtime.clock.sleep(AMONG_MANY_ALONE_FOR).await;
+            let mut members = locator.known_holders(repository, Some(Claim::Engine)).await;
+            // The last lookup may be from before the replicas were made.
+            if members.iter().all(|member| self.asked.contains(&member.node)) {
+                members = locator.sources_of_names(repository).await;
+            }
+            members.retain(|member| !self.asked.contains(&member.node));
+            let answers = ask(members).await;
+            answers.found.is_some().then_some(answers)
+        };
+        tokio::select! {
+            biased;
+            answers = ask(favourites) => answers,
+            Some(answers) = ask_replica_holders => answers,
+        }
     }
 
     /// The next members to ask; `None` if there are no more.
@@ -207,7 +246,14 @@ impl Locator {
     /// Begins a search for a digest or tag. `is_expected` means that something refers to the content, which is usually
     /// false for the digests that clients check before a push.
     pub fn search<'a>(&'a self, repository: &'a RepositoryName, is_expected: bool) -> Search<'a> {
-        Search { locator: self, repository, is_expected, next: SearchStage::Known, asked: BTreeSet::new() }
+        Search {
+            locator: self,
+            repository,
+            is_expected,
+            favourites: Vec::new(),
+            next: SearchStage::Known,
+            asked: BTreeSet::new(),
+        }
     }
 
     /// Members that may have content of a repository.

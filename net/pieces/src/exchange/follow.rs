@@ -302,6 +302,12 @@ impl<P: Copy + Ord> Exchange<P> {
         self.supply != Supply::Chosen && !self.asks_all
     }
 
+    /// Whether this node is in a chain and no client waits for the blob, so that senders prefer other blobs.
+    #[must_use]
+    pub fn is_deferred_in_chain(&self) -> bool {
+        self.role.place().is_some() && !self.is_awaited
+    }
+
     /// Whether a neighbour must learn of each piece at once. In a chain, that is true only of adjacent nodes.
     pub(super) fn needs_each_status(&self, node: P, neighbour: &Neighbour) -> bool {
         let can_wait_for_status =

@@ -4,6 +4,7 @@
 //! pieces of them to each other, along a chain of members. The *ledger* is this node's metadata store.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +28,9 @@ use super::{Downloader, unavailable};
 /// How long the member that offers a repository may take to answer before others are asked for the blob too. That
 /// member may be busy with many offers.
 const SENDER_ALONE_FOR: Duration = Duration::from_secs(2);
+
+/// How long the likeliest member may take to confirm a whole image, before the search for a layer begins too.
+const WHOLE_IMAGE_ALONE_FOR: Duration = Duration::from_secs(1);
 
 /// The time limit for a member to say whether it has a blob that an upstream registry has as well.
 const HURRIED_ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -75,7 +79,7 @@ impl Downloader {
         attempts.progressed(clock.monotonic());
         loop {
             let begun = clock.monotonic();
-            let found = self.find_holder(repository, digest, &[], attempts).await;
+            let found = Box::pin(self.find_holder_of_layer(repository, digest, attempts)).await;
             let was_late = Attempts::is_late(clock.monotonic().saturating_sub(begun));
             // A mirror does not retry, because its upstream registry has the blob as well.
             let is_needed = || {
@@ -89,6 +93,36 @@ impl Downloader {
             {
                 return found;
             }
+        }
+    }
+
+    /// Like [`Downloader::find_holder`], but needs no search if the likeliest member has the whole image.
+    async fn find_holder_of_layer(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        attempts: &Attempts,
+    ) -> Result<Option<(Member, u64)>, SourceError> {
+        let confirmed = async {
+            let (manifest, size) = ledger::stated(&self.peers.registry, repository, digest)?;
+            // A small blob should rather come from the parent in the chain, which only a search finds.
+            if size < EXCHANGED_BYTES_MIN {
+                return None;
+            }
+            let favourite = self.favourites(repository, digest).pop()?;
+            let is_whole = self.has_whole_image(&favourite, repository, &manifest).await;
+            is_whole.then_some((favourite, size))
+        };
+        let mut confirmed = pin!(confirmed);
+        let search = self.find_holder(repository, digest, &[], attempts);
+        match timeout(&*self.peers.runtime.clock, WHOLE_IMAGE_ALONE_FOR, &mut confirmed).await {
+            Ok(Some(found)) => Ok(Some(found)),
+            Ok(None) => search.await,
+            Err(_) => tokio::select! {
+                biased;
+                Some(found) = confirmed => Ok(Some(found)),
+                found = search => found,
+            },
         }
     }
 
@@ -116,8 +150,9 @@ impl Downloader {
             members.retain(|member| !without.contains(&member.node));
             self.find_among(repository, digest, members, attempts)
         };
+        let favourites = if without.is_empty() { self.favourites(repository, digest) } else { Vec::new() };
         let Answers { mut found, absent, failed } =
-            self.search_members(repository, is_expected).run(ask).await;
+            self.search_members(repository, is_expected).favouring(favourites).run(ask).await;
         // Remember the holder of a large blob as the likeliest source for the repository. The member that sent the
         // manifest is a worse guess, because it may still be pulling the image itself.
         if let Some((holder, size)) = &found
@@ -134,6 +169,30 @@ impl Downloader {
             Some(error) if found.is_none() && !absent && !self.locator.was_answered(repository) => Err(error),
             _ => Ok(found),
         }
+    }
+
+    /// The members with which a search for a layer begins in a large swarm. There are none if other members may be a
+    /// better choice, or if an upstream registry makes it pointless to wait.
+    fn favourites(&self, repository: &RepositoryName, digest: &Digest) -> Vec<Member> {
+        let Some((_, size)) = ledger::stated(&self.peers.registry, repository, digest) else {
+            return Vec::new();
+        };
+        let mut near = self.peers.connected();
+        near.retain(|member| self.peers.is_near(member));
+        let is_replicating = !self.locator.replicas().senders(repository).is_empty();
+        if near.len() < MANY_MEMBERS
+            || self.peers.guest.is_some()
+            || is_replicating
+            || self.is_hurried(repository)
+            || self.has_suspects(digest)
+        {
+            return Vec::new();
+        }
+        let (favourites, _) = self.asked_first(repository, &near, size >= EXCHANGED_BYTES_MIN);
+        // In a running chain, it is usual that the holder seems slow.
+        let is_in_chain = self.pieces.is_queued();
+        let is_usable = |member: &&Member| is_in_chain || !self.pieces.is_avoided(&member.node);
+        favourites.into_iter().filter(is_usable).cloned().collect()
     }
 
     async fn find_among(

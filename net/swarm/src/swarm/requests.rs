@@ -200,6 +200,9 @@ impl Running {
                 let record = self.peers.registry.stored().view()?.manifest_record(&repository, &digest)?;
                 Ok(Response::Json(StatusCode::OK, record.ok_or(Error::ManifestUnknown)?.bytes.to_vec()))
             }
+            "whole-image" if is_read => {
+                self.downloader.answer_whole_image(&readable.ok_or(Error::NameUnknown)?, request).await
+            }
             "heartbeat" if is_post => Ok(match serde_json::from_slice(&request.body) {
                 Ok(heartbeat) => Response::json(&self.heartbeats.on_heartbeat(node, &heartbeat)),
                 Err(_) => Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid heartbeat"),
