@@ -65,6 +65,20 @@ fn a_leader_that_cannot_write_steps_down_and_is_not_ready() {
 }
 
 #[test]
+fn a_leader_whose_disk_has_hung_for_half_an_hour_catches_up_without_a_restart() {
+    play(cluster(), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.settle().await.unwrap();
+        scene.group.inflict(0, Fault::HungDisk);
+        scene.wait(1_800).await;
+        scene.push(1, APP, "v1", PLATFORM).await;
+        scene.group.host(0).repair_disk();
+        scene.group.settle().await.unwrap();
+        scene.pull(0, "v1", PLATFORM).await;
+    });
+}
+
+#[test]
 fn a_node_whose_disk_hangs_refuses_pushes_and_resumes() {
     play(swarm(1, 1), "", async |scene| {
         scene.push(0, APP, "v1", IMAGE).await;

@@ -43,6 +43,7 @@ mod providers;
 mod raft_member;
 mod raft_requests;
 mod raft_runtime;
+mod raft_ticks;
 mod ranges;
 mod recovery;
 mod rollback;

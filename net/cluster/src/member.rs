@@ -210,6 +210,7 @@ impl Member {
         runtime.spawn("cluster visibility", member.clone().watch_visible());
         runtime.spawn("cluster tables", member.clone().keep_tables());
         runtime.spawn("cluster disk", crate::step_down::step_down_when_stuck(volume_raft.clone()));
+        runtime.spawn("cluster timers", crate::raft_ticks::pause_ticks_while_disk_hangs(volume_raft.clone()));
         let member =
             Arc::new(Self { core: member, survey, volume_raft, copies, protection, changes, responder });
         member.runtime.spawn("cluster copies", crate::copies::run(member.copies.clone()));
