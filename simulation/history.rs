@@ -24,6 +24,8 @@ pub(crate) struct History {
     step: usize,
     /// Whether images without a tag may have gone.
     pub(crate) has_collected: bool,
+    /// Whether a member has run short of space, which makes it empty the bin.
+    pub(crate) had_full_disk: bool,
     /// The images whose tags were deleted. They are garbage, of which a swarm makes no new replicas.
     released: BTreeSet<Name>,
     /// The images that may have gone by a collection, which leaves no tombstone.
@@ -75,6 +77,7 @@ impl History {
             skipped: BTreeSet::new(),
             step: 0,
             has_collected: false,
+            had_full_disk: false,
             released: BTreeSet::new(),
             collected: BTreeSet::new(),
             has_absentee: false,
@@ -279,7 +282,7 @@ impl History {
                 let is_released = self.released.contains(&name);
                 let has_rule = repository == EXPIRING && self.setup.has_retention;
                 self.has_collected && (is_released || has_rule)
-                    || self.setup.kind == Kind::Swarm && is_released
+                    || (self.setup.kind == Kind::Swarm || self.had_full_disk) && is_released
             }
             _ => false,
         }
