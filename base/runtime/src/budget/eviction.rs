@@ -36,12 +36,14 @@ pub trait Evictable: Send + Sync {
     async fn entries(self: Arc<Self>) -> Vec<CacheEntry>;
 }
 
-/// Something that can be deleted, because it can be fetched or made again.
+/// Something that can be deleted to make room.
 pub struct CacheEntry {
     /// Its last use, in milliseconds since 1970.
     pub used_ms: u64,
     /// About how much it takes.
     pub bytes: u64,
+    /// Whether it cannot be fetched or made again. Such an entry goes after all others, and only if a write then fits.
+    pub is_irreplaceable: bool,
     /// Deletes its files unless it was used since it was listed, and returns the freed bytes. It must not allocate, nor
     /// wait for somebody who does.
     pub evict: BoxFuture<'static, u64>,
@@ -51,14 +53,14 @@ impl CacheEntry {
     /// An entry that frees all its `bytes` or none. `remove` returns whether it has deleted the entry.
     pub fn new(used_ms: u64, bytes: u64, remove: impl Future<Output = bool> + Send + 'static) -> Self {
         let evict = Box::pin(remove.map(move |is_removed| if is_removed { bytes } else { 0 }));
-        Self { used_ms, bytes, evict }
+        Self { used_ms, bytes, is_irreplaceable: false, evict }
     }
 }
 
 /// The entries of all caches.
 #[derive(Default)]
 pub(super) struct EvictionQueue {
-    /// The least recently used last.
+    /// The next to go is the last.
     entries: Vec<CacheEntry>,
     bytes: u64,
     listed_at: Duration,
@@ -67,11 +69,13 @@ pub(super) struct EvictionQueue {
     exhausted_until: Duration,
 }
 
-/// Whether entries are evicted although all of them together are not enough.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum IfTooFew {
-    Evict,
-    Keep,
+/// What an eviction is for.
+#[derive(Clone, Copy)]
+enum Goal {
+    /// Entries go only if all of them together make a write fit.
+    Write,
+    /// Entries go even if they are not enough, but irreplaceable ones stay.
+    Headroom,
 }
 
 impl DiskBudget {
@@ -96,7 +100,7 @@ impl DiskBudget {
             if let Ok(allocation) = self.attempt(&disk.runtime, priority, bytes).await {
                 return Ok(allocation);
             }
-            let evicting = self.evict_for(&disk.runtime, priority, bytes, IfTooFew::Keep);
+            let evicting = self.evict_for(&disk.runtime, priority, bytes, Goal::Write);
             let allocated = timeout(&*disk.runtime.clock, EVICTED_WITHIN, evicting).await;
             allocated.ok().flatten().ok_or_else(|| ErrorKind::StorageFull.into())
         })
@@ -112,7 +116,11 @@ impl DiskBudget {
             {
                 tracing::debug!(%error, "writing the ballast file failed; retrying");
             }
-            let has_room = self.evict_for(runtime, Priority::Cache, 0, IfTooFew::Evict).await.is_some();
+            let has_room = self.evict_for(runtime, Priority::Cache, 0, Goal::Headroom).await.is_some();
+            // A node that refuses pushes may get none, so it cannot wait for one to evict what is left.
+            if !has_room && self.queue.lock().await.bytes > 0 {
+                drop(self.evict_for(runtime, Priority::Push, 0, Goal::Write).await);
+            }
             runtime.clock.sleep(if has_room { WATCH_EVERY } else { RETRY_AFTER }).await;
         }
     }
@@ -132,7 +140,7 @@ impl DiskBudget {
         runtime: &Runtime,
         priority: Priority,
         bytes: u64,
-        if_too_few: IfTooFew,
+        goal: Goal,
     ) -> Option<Allocation> {
         let (mut is_listed, mut freed, mut expected) = (false, 0, None);
         loop {
@@ -152,11 +160,17 @@ impl DiskBudget {
                 (freed, expected) = (0, None);
                 continue;
             }
-            if queue.bytes < lacking && !is_listed && now >= queue.exhausted_until {
+            let is_used_up =
+                queue.bytes < lacking || queue.entries.last().is_some_and(|next| next.is_irreplaceable);
+            if is_used_up && !is_listed && now >= queue.exhausted_until {
                 (*queue, is_listed) = (self.list(runtime).await, true);
             }
-            let is_worthwhile = queue.bytes >= lacking || if_too_few == IfTooFew::Evict;
-            let Some(entry) = queue.entries.pop_if(|_| is_worthwhile) else {
+            let is_enough = queue.bytes >= lacking;
+            let may_go = |entry: &mut CacheEntry| match goal {
+                Goal::Write => is_enough,
+                Goal::Headroom => !entry.is_irreplaceable,
+            };
+            let Some(entry) = queue.entries.pop_if(may_go) else {
                 if is_listed {
                     queue.exhausted_until = queue.listed_at + queue.listing_took * LISTING_SHARE;
                 }
@@ -180,7 +194,7 @@ impl DiskBudget {
                 entries.extend(cache.entries().await);
             }
         }
-        entries.sort_by_key(|entry| Reverse(entry.used_ms));
+        entries.sort_by_key(|entry| Reverse((entry.is_irreplaceable, entry.used_ms)));
         let (bytes, listed_at) = (entries.iter().map(|entry| entry.bytes).sum(), runtime.clock.monotonic());
         let listing_took = listed_at.saturating_sub(began);
         EvictionQueue { entries, bytes, listed_at, listing_took, exhausted_until: Duration::ZERO }

@@ -30,6 +30,9 @@ fn names(runtime: &Runtime) -> Vec<String> {
     names
 }
 
+/// The file with this time is irreplaceable.
+const IRREPLACEABLE: u64 = 0;
+
 /// Files of 10 MiB, named by the time of their last use.
 struct Files(Runtime, Vec<u64>);
 
@@ -48,7 +51,8 @@ impl Evictable for Files {
         let entry = |used_ms: &u64| {
             let (disk, path) = (self.0.disk.clone(), PathBuf::from(format!("/{used_ms}")));
             let bytes = disk.stat(&path).ok()?.size;
-            Some(CacheEntry::new(*used_ms, bytes, async move { disk.remove(&path).is_ok() }))
+            let entry = CacheEntry::new(*used_ms, bytes, async move { disk.remove(&path).is_ok() });
+            Some(CacheEntry { is_irreplaceable: *used_ms == IRREPLACEABLE, ..entry })
         };
         self.1.iter().filter_map(entry).collect()
     }
@@ -109,4 +113,24 @@ fn caches_and_then_the_ballast_give_way_to_other_programs() {
     assert_eq!(runtime.budget.free_bytes().unwrap().unwrap(), 2 * MIB);
     simulation.run_for(Duration::from_secs(10));
     assert_eq!(names(&runtime), [BALLAST_FILE, "other", "rest"]);
+}
+
+#[test]
+fn an_irreplaceable_entry_gives_way_to_other_programs_only_if_pushes_then_fit() {
+    let (simulation, runtime) = small_disk();
+    let _caches = Files::register(&runtime, &[IRREPLACEABLE, 1]);
+    runtime.spawn("watch", runtime.budget.clone().watch());
+    simulation.run_for(Duration::from_secs(2));
+    write(&runtime, "other", 39 * MIB);
+    simulation.run_for(Duration::from_secs(10));
+    assert_eq!(names(&runtime), ["0", BALLAST_FILE, "other"], "11 MiB are free, so pushes fit");
+
+    let compaction = runtime.budget.try_allocate(Priority::Compaction, 10 * MIB).unwrap();
+    write(&runtime, "more", 10 * MIB);
+    simulation.run_for(Duration::from_secs(10));
+    assert_eq!(names(&runtime), ["0", BALLAST_FILE, "more", "other"], "it is not enough");
+
+    drop(compaction);
+    simulation.run_for(Duration::from_secs(10));
+    assert_eq!(names(&runtime), [BALLAST_FILE, "more", "other"]);
 }

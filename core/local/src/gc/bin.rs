@@ -29,12 +29,6 @@ use crate::page::scan;
 use crate::signature_tag::signature_subject;
 use crate::storage::LocalStorage;
 
-/// Makes the bin the last thing to be evicted when the disk is full.
-///
-/// Eviction takes the oldest entries first, and this offset is added to the time of each deletion. Caches go first,
-/// because their content can be fetched again.
-const AFTER_CACHES_MS: u64 = u64::MAX / 2;
-
 /// The maximum number of referrers that are purged with a manifest. Garbage collection removes the rest.
 const REFERRERS_MAX: usize = 1_000;
 
@@ -469,7 +463,7 @@ impl Evictable for LocalBin {
             if bytes > 0 {
                 let this = self.clone();
                 let evict = async move { Box::pin(this.evict(&repository)).await };
-                found.push(entry(AFTER_CACHES_MS.saturating_add(latest_ms), bytes, evict));
+                found.push(CacheEntry { is_irreplaceable: true, ..entry(latest_ms, bytes, evict) });
             }
         }
         found

@@ -448,7 +448,7 @@ pub(super) fn entry(
             |error: &Error| tracing::warn!(%error, "evicting cached content failed; it stays on the disk");
         evict.await.inspect_err(warn).unwrap_or(0)
     });
-    CacheEntry { used_ms, bytes, evict }
+    CacheEntry { used_ms, bytes, is_irreplaceable: false, evict }
 }
 
 fn repositories(
