@@ -83,6 +83,20 @@ fn a_deletion_and_a_change_of_accounts_need_replicas_too() {
 }
 
 #[test]
+fn the_last_member_with_the_accounts_may_not_go() {
+    play(swarm(2, 2), "", async |scene| {
+        scene.turn_accounts_on().await;
+        scene.group.settle().await.unwrap();
+        scene.group.leave(1).await.unwrap();
+        scene.group.settle().await.unwrap();
+        let safety = scene.admin(0, "GET", "swarm/safety", Value::Null).await;
+        assert_eq!((&safety["safe"], &safety["accounts_copied"]), (&json!(false), &json!(false)));
+        scene.group.join(1).await.unwrap();
+        assert!(scene.is_safe(0).await);
+    });
+}
+
+#[test]
 fn servers_that_are_reinstalled_whenever_all_are_ready_lose_nothing() {
     play(swarm(3, 2), "", async |scene| {
         let repositories = ["team/a", "team/b", "team/c", "team/d", "team/e", "team/f"];

@@ -65,6 +65,8 @@ pub(crate) struct Census {
     pub(crate) short: Vec<UnderReplicated>,
     /// Whether too few members have the accounts and settings of this node.
     pub(crate) lacks_accounts: bool,
+    /// The number of other storage members that have them.
+    pub(crate) account_holders: usize,
 }
 
 impl Census {
@@ -103,12 +105,15 @@ impl Safety {
             .filter(|member| is_sharer(member) && self.peers.answers(member));
         called.extend(sharers.take(wanted).map(|member| member.node));
         let answers = self.heartbeats.call(called).await;
-        let with_accounts =
-            answers.iter().filter(|(node, has_same)| **has_same && is_sharer(&self.peers.member(node)));
+        let account_holders = answers
+            .iter()
+            .filter(|(node, has_same)| **has_same && is_sharer(&self.peers.member(node)))
+            .count();
         let known_sharers = self.peers.discovery.select(|member| is_sharer(member).then_some(())).len();
         let census = Census {
             wanted,
-            lacks_accounts: with_accounts.count() < known_sharers.min(wanted.saturating_sub(own).max(1)),
+            lacks_accounts: account_holders < known_sharers.min(wanted.saturating_sub(own).max(1)),
+            account_holders,
             short: self.replication.under_replicated(Some(&answers.into_keys().collect()))?,
         };
         // Clear the shortages that have ended. Only the regular count adds new ones.
@@ -156,7 +161,7 @@ impl Safety {
             self.forget_replaced().await;
             // Skip this count after an error. The metadata store reports its own failures.
             let Ok(short) = self.replication.under_replicated(None) else { continue };
-            let census = Census { wanted: self.wanted(), short, lacks_accounts: false };
+            let census = Census { wanted: self.wanted(), short, lacks_accounts: false, account_holders: 0 };
             let short_now = BTreeSet::from_iter(census.missing().map(|entry| entry.repository.clone()));
             let mut missing = self.missing.lock();
             *missing = Missing { lasting: &short_now & &missing.at_last_count, at_last_count: short_now };

@@ -71,11 +71,16 @@ impl Swarm {
             .into_iter()
             .filter(|name| !sharing.is_shared(name) || is_unreplicated(name))
             .partition(|name| sharing.is_offered(name));
+        // The census wants no more holders than there are members, so it is content if this node is the last.
+        let accounts = &self.connection.accounts;
+        let has_only_copy =
+            census.account_holders == 0 && accounts.is_shared() && accounts.store.has_own_state()?;
+        let accounts_copied = !census.lacks_accounts && !has_only_copy;
         Ok(SwarmSafety {
-            safe: waiting.is_empty() && !census.lacks_accounts && unreplicated.is_empty(),
+            safe: waiting.is_empty() && accounts_copied && unreplicated.is_empty(),
             waiting: waiting.len(),
             repositories: waiting.into_iter().take(NAMED_MAX).map(on_other_members).collect(),
-            accounts_copied: !census.lacks_accounts,
+            accounts_copied,
             unreplicated: unreplicated.len(),
             unshared: unshared.len(),
             volumes: running.volumes(),
