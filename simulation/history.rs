@@ -24,8 +24,10 @@ pub(crate) struct History {
     step: usize,
     /// Whether images without a tag may have gone.
     pub(crate) has_collected: bool,
-    /// Whether a member has run short of space, which makes it empty the bin.
+    /// Whether a member has run short of space, which can make it empty the bin.
     pub(crate) had_full_disk: bool,
+    /// Whether a clock has been wrong, so that a deletion may count as later than a push that followed it.
+    pub(crate) had_wrong_clock: bool,
     /// The images whose tags were deleted. They are garbage, of which a swarm makes no new replicas.
     released: BTreeSet<Name>,
     /// The images that may have gone by a collection, which leaves no tombstone.
@@ -78,6 +80,7 @@ impl History {
             step: 0,
             has_collected: false,
             had_full_disk: false,
+            had_wrong_clock: false,
             released: BTreeSet::new(),
             collected: BTreeSet::new(),
             has_absentee: false,
@@ -150,6 +153,11 @@ impl History {
         write.is_acknowledged && write.step < self.step && (self.setup.kind == Kind::Cluster || is_in_contact)
     }
 
+    fn has_unseen_deletion(&self, member: Option<usize>, name: Name) -> bool {
+        let mut open = self.registers.get(&name).into_iter().flat_map(Register::open);
+        open.any(|write| write.value == Seen::Absent && !self.has_seen(member, write))
+    }
+
     fn write(&mut self, name: Name, member: Option<usize>, value: Seen, is_acknowledged: bool) {
         let Some(mut register) = self.registers.remove(&name) else { return };
         if let Seen::Image(_) = value {
@@ -197,11 +205,14 @@ impl History {
                 if image == REFERRER {
                     writes.push((Name::Referrer(repository), Seen::Present, is_done));
                 }
-                if self.registers[&manifest]
-                    .open()
-                    .any(|one| one.value == Seen::Absent && !self.has_seen(member, one))
-                {
+                if self.has_unseen_deletion(member, manifest) {
                     writes.extend(gone(&[Name::Tag(repository, tag)], false));
+                }
+                if self.had_wrong_clock
+                    && self.setup.kind == Kind::Swarm
+                    && self.has_unseen_deletion(member, Name::Tag(repository, tag))
+                {
+                    self.released.insert(manifest);
                 }
                 writes
             }
