@@ -275,7 +275,7 @@ async fn a_removal_at_a_cache_names_the_tags_of_the_swarm() {
     pull(&cache.client(), "app", "a", &images[0]).await;
     let removed = cache.run(&["rm", "app"]).expect(0);
     removed.assert_stderr("applies to the whole swarm, where app has 3 tags");
-    removed.assert_stderr("it concerns a, b, c");
+    removed.assert_stderr("tags to delete: a, b, c");
     storage.answers("/v2/app/manifests/c", 404).await;
 }
 

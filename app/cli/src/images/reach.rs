@@ -65,7 +65,7 @@ pub(crate) async fn announce(
     let mut names: Vec<_> = tags.iter().take(TAGS_NAMED_MAX).map(|row| row.tag.as_str()).collect();
     names.extend((tags.len() > TAGS_NAMED_MAX).then_some("..."));
     output::note(&format!(
-        "this deletion applies to the whole swarm, where {repository} has {} ({listed} on this node); it concerns {}",
+        "this deletion applies to the whole swarm, where {repository} has {} ({listed} on this node); tags to delete: {}",
         output::count(in_swarm, "tag"),
         names.join(", ")
     ));
