@@ -1,8 +1,10 @@
 //! Repositories and members that are removed beside pushes that were refused or not confirmed.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{APP, Change, Fault, IMAGE, Kind, Observer, PLATFORM, Seen, Setup, Upload, play, shown, swarm};
+use super::{
+    APP, Change, Fault, IMAGE, INDEX, Kind, Observer, PLATFORM, Seen, Setup, Upload, play, shown, swarm,
+};
 
 const PUSH: Change = Change::Push { repository: APP, tag: "v1", image: IMAGE, upload: Upload::Whole };
 
@@ -101,6 +103,29 @@ fn a_deletion_is_remembered_for_ninety_days() {
             scene.group.heal().await.unwrap();
             let observer = Observer { users: &scene.users, host: scene.group.host(0) };
             assert_eq!(observer.pull(APP, "v1").await, Ok(expected), "after {days} days");
+        });
+    }
+}
+
+#[test]
+fn pruned_images_leave_the_bin_and_the_disk_of_every_member() {
+    for (members, at) in [(2, 0), (2, 1), (3, 2)] {
+        play(swarm(members, members), "", async move |scene| {
+            scene.push(0, APP, "v1", INDEX).await;
+            scene.push(0, APP, "v2", 2).await;
+            scene.group.settle().await.unwrap();
+            scene.admin(0, "DELETE", &format!("repositories/{APP}/tags/v1"), Value::Null).await;
+            // What a push has asked for stays for ten minutes.
+            scene.wait(11 * 60).await;
+            assert!(scene.admin(at, "GET", "bin", Value::Null).await.to_string().contains("v1"));
+            scene.admin(at, "POST", "prune", json!({ "repository": APP, "untagged_ms": 0 })).await;
+            let bin = scene.admin(at, "GET", "bin", Value::Null).await.to_string();
+            assert!(!bin.contains("sha256:"), "{bin}");
+            let layer = scene.users.images[PLATFORM].layers.last().unwrap().digest.hex();
+            for member in 0..members {
+                assert!(!scene.group.host(member).blobs().concat().contains(layer), "member {member}");
+                scene.pull(member, "v2", 2).await;
+            }
         });
     }
 }

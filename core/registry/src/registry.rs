@@ -179,6 +179,7 @@ impl Registry {
             local: local.clone(),
             fetcher: fetcher.clone(),
             gc: gc.clone(),
+            local_bin: upkeep.bin.clone(),
             contents: contents.clone(),
             holders: holders.clone(),
         });

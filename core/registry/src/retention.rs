@@ -4,13 +4,14 @@
 //! Members tell each other about the *uses* of images, such as pulls, because a recent use can protect an image from
 //! removal.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_contents::jobs::{JobError, JobHandler, JobRequest};
 use dockless_contents::{Contents, Holders, TaggedImage};
 use dockless_fetch::{Deletion, Fetcher};
+use dockless_local::gc::bin::LocalBin;
 use dockless_local::gc::retention::Pruned;
 use dockless_local::gc::uses::{UsePeers, Uses};
 use dockless_local::gc::{COLLECTION_JOB, GarbageCollector, USAGE_JOB};
@@ -26,12 +27,18 @@ pub(crate) const KIND: &str = "prune";
 /// How long a member waits for a replica holder that prunes on its behalf. The holder continues after this timeout.
 const PRUNED_WITHIN: Duration = Duration::from_secs(600);
 
+/// The number of pruned manifests that one request names.
+const PRUNED_PAGE: usize = 1_000;
+
 /// Another member's request to prune. The request gives the sender no additional power, because the holder would
 /// accept the same deletions directly from the sender.
 #[derive(Serialize, Deserialize)]
 struct PruneUntagged {
     unused_for: Duration,
     dry_run: bool,
+    /// Manifests that some member has just pruned. They are taken out of the bin first.
+    #[serde(default)]
+    pruned: BTreeSet<Digest>,
 }
 
 /// Removes old tags and untagged images from the whole registry, and exchanges the uses of images with other members.
@@ -39,6 +46,7 @@ pub struct RetentionRules {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) gc: Arc<GarbageCollector>,
+    pub(crate) local_bin: Arc<LocalBin>,
     pub(crate) contents: Arc<Contents>,
     pub(crate) holders: Arc<Holders>,
 }
@@ -77,40 +85,62 @@ impl RetentionRules {
             if !dry_run {
                 self.local.writable()?;
             }
-            // Ask every holder, because each member knows the idle times of only the manifests that it stores.
             let holders = self.holders.others(repository).await;
-            let mut answers = Vec::new();
-            for holder in &holders {
-                let request = (KIND, json!(PruneUntagged { unused_for, dry_run }));
-                answers.extend(self.holders.ask(holder, request, repository, PRUNED_WITHIN).await?);
+            let request = PruneUntagged { unused_for, dry_run, pruned: BTreeSet::new() };
+            let (removed, mut bytes) = self.prune_untagged_on_all(repository, &holders, &request).await?;
+            if dry_run || holders.is_empty() {
+                return Ok((removed, bytes));
             }
-            if answers.is_empty() {
-                // No holder handled the request. `of` lists holders only if this node has no replica to prune itself.
-                if !self.holders.of(repository).await.is_empty() {
-                    return Err(Error::Unavailable(format!(
-                        "the members with a replica of {repository} run an earlier release: prune on one of them"
-                    )));
-                }
-                self.fetcher.names.refresh_list(repository).await?;
+            // A member that has learned of a removal before its own turn has put the image into its bin.
+            for page in removed.chunks(PRUNED_PAGE) {
+                let request = PruneUntagged { unused_for, dry_run, pruned: page.iter().cloned().collect() };
+                bytes += self.prune_untagged_on_all(repository, &holders, &request).await?.1;
             }
-            match self.prune_untagged_here(repository, unused_for, dry_run).await {
-                // Only other members have the repository.
-                Err(Error::NameUnknown) if !answers.is_empty() => {}
-                here => answers.push(here?),
-            }
-            let mut seen = HashSet::new();
-            let bytes = answers.iter().map(|(_, bytes)| bytes).sum();
-            let removed = answers.into_iter().flat_map(|(removed, _)| removed);
-            Ok((removed.filter(|digest| seen.insert(digest.clone())).collect(), bytes))
+            Ok((removed, bytes))
         })
+    }
+
+    /// Asks every holder, because each member knows the idle times of only the manifests that it stores.
+    async fn prune_untagged_on_all(
+        &self,
+        repository: &RepositoryName,
+        holders: &[String],
+        request: &PruneUntagged,
+    ) -> Result<(Vec<Digest>, u64), Error> {
+        let mut answers = Vec::new();
+        for holder in holders {
+            answers
+                .extend(self.holders.ask(holder, (KIND, json!(request)), repository, PRUNED_WITHIN).await?);
+        }
+        if answers.is_empty() {
+            // No holder handled the request. `of` lists holders only if this node has no replica to prune itself.
+            if !self.holders.of(repository).await.is_empty() {
+                return Err(Error::Unavailable(format!(
+                    "the members with a replica of {repository} run an earlier release: prune on one of them"
+                )));
+            }
+            self.fetcher.names.refresh_list(repository).await?;
+        }
+        match self.prune_untagged_here(repository, request).await {
+            // Only other members have the repository, or its last image has just been pruned.
+            Err(Error::NameUnknown) if !answers.is_empty() || !request.pruned.is_empty() => {}
+            here => answers.push(here?),
+        }
+        let mut seen = HashSet::new();
+        let bytes = answers.iter().map(|(_, bytes)| bytes).sum();
+        let removed = answers.into_iter().flat_map(|(removed, _)| removed);
+        Ok((removed.filter(|digest| seen.insert(digest.clone())).collect(), bytes))
     }
 
     async fn prune_untagged_here(
         &self,
         repository: &RepositoryName,
-        unused_for: Duration,
-        dry_run: bool,
+        request: &PruneUntagged,
     ) -> Result<(Vec<Digest>, u64), Error> {
+        let PruneUntagged { unused_for, dry_run, ref pruned } = *request;
+        if !pruned.is_empty() {
+            self.local_bin.forget_images(repository, pruned, &BTreeSet::new()).await?;
+        }
         let gc = self.gc.clone();
         let fetcher = self.fetcher.clone();
         let repository = repository.clone();
@@ -248,10 +278,8 @@ impl RetentionRules {
 #[async_trait]
 impl JobHandler for RetentionRules {
     async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        let PruneUntagged { unused_for, dry_run } =
-            serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
-        let pruned = self.prune_untagged_here(&request.repository, unused_for, dry_run).await;
-        match pruned {
+        let prune = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
+        match self.prune_untagged_here(&request.repository, &prune).await {
             // Another member has removed the repository's last image.
             Err(Error::NameUnknown) => Ok(json!(<(Vec<Digest>, u64)>::default())),
             pruned => Ok(json!(pruned.map_err(JobError::failed)?)),

@@ -238,6 +238,26 @@ impl LocalBin {
         Ok(bytes)
     }
 
+    /// Takes images out of the bin, with the parts that no other image there needs. Returns all their content, and
+    /// that which the bin no longer keeps.
+    pub async fn forget_images(
+        &self,
+        repository: &RepositoryName,
+        images: &BTreeSet<Digest>,
+        parts: &BTreeSet<Digest>,
+    ) -> Result<(BTreeSet<Digest>, BTreeSet<Digest>), Error> {
+        self.local.writable()?;
+        let view = self.local.view()?;
+        let name = repository.clone();
+        let roots = images.clone();
+        let parts = parts.clone();
+        let select = move || content_to_purge(&view, &name, &roots, parts);
+        let (content, needed) = self.local.runtime.blocking("read the bin", select).await??;
+        let unneeded = &content - &needed;
+        forget(&self.local, repository, &(&unneeded | images), u64::MAX).await?;
+        Ok((content, unneeded))
+    }
+
     /// Removes deleted images for good, with their platforms, signatures and layers.
     ///
     /// Content stays if another image in the repository or in its bin needs it. If `images` is `None`, the whole bin of
@@ -251,20 +271,12 @@ impl LocalBin {
         deleted_ms: u64,
     ) -> BoxFuture<'a, Result<PurgedHere, Error>> {
         Box::pin(async move {
-            self.local.writable()?;
             let images = match images {
                 Some(images) => images.clone(),
                 None => self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect(),
             };
-            let view = self.local.view()?;
-            let name = repository.clone();
-            let roots = images.clone();
-            let parts = parts.clone();
-            let select = move || content_to_purge(&view, &name, &roots, parts);
-            let (content, needed) = self.local.runtime.blocking("read the bin", select).await??;
-            let unneeded = &content - &needed;
+            let (content, unneeded) = self.forget_images(repository, &images, parts).await?;
             let purged = &unneeded | &images;
-            forget(&self.local, repository, &purged, u64::MAX).await?;
             let mut run = self.begin_run().await?;
             while run.remove_deleted(repository, &unneeded, IfUsed::Remove { deleted_ms }).await? {}
             for image in &images {
