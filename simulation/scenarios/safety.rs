@@ -97,6 +97,16 @@ fn the_last_member_with_the_accounts_may_not_go() {
 }
 
 #[test]
+fn one_of_two_servers_answers_alone_for_a_repository_that_has_just_arrived() {
+    play(swarm(2, 2), "", async |scene| {
+        scene.group.await_readiness().await.unwrap();
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.host(0).kill();
+        scene.get(1, &format!("/v2/{APP}/manifests/unknown")).await.expect(404);
+    });
+}
+
+#[test]
 fn servers_that_are_reinstalled_whenever_all_are_ready_lose_nothing() {
     play(swarm(3, 2), "", async |scene| {
         let repositories = ["team/a", "team/b", "team/c", "team/d", "team/e", "team/f"];

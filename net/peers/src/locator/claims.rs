@@ -150,6 +150,12 @@ impl Locator {
             Some(Claim::Original) => {
                 self.replicas.role_in(repository).is_holder || self.has_images(repository)
             }
+            // Each of two servers keeps everything, although it plans its role only seconds after a repository arrives.
+            Some(Claim::Copy) => {
+                self.peers.only_partner().is_some()
+                    && self.peers.sharing.is_shared(repository)
+                    && !self.peers.registry.is_mirrored(repository)
+            }
             _ => false,
         }
     }
