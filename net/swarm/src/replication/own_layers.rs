@@ -73,8 +73,6 @@ impl Replication {
         let repository = repository.clone();
         let layers = layers.clone();
         self.peers.spawn("fetch lacking layers", async move {
-            // An offer that is being stored probably brings these layers, in the order in which a rollout needs them.
-            this.state.until_offers_are_stored(&repository).await;
             if this.fetch_layers(&repository, &layers).await {
                 return;
             }
@@ -104,9 +102,8 @@ impl Replication {
 
     /// Fetches layers, skipping those that no member has. Returns `false` after an error, when a retry may get more.
     async fn fetch_layers(&self, repository: &RepositoryName, layers: &BTreeSet<Digest>) -> bool {
-        let context = RequestContext::by_owner(repository);
         for layer in layers {
-            match self.peers.registry.replicate_layer(&context, layer).await {
+            match self.fetch_layer(repository, layer).await {
                 Ok(()) | Err(Error::BlobUnknown) => {}
                 Err(error) => {
                     tracing::debug!(%layer, %error, "fetching a layer of a replica failed; retrying with back-off");
@@ -115,6 +112,12 @@ impl Replication {
             }
         }
         true
+    }
+
+    async fn fetch_layer(&self, repository: &RepositoryName, layer: &Digest) -> Result<(), Error> {
+        // An offer that is being stored probably brings the layer, in the order in which a rollout needs it.
+        self.state.until_offers_are_stored(repository).await;
+        self.peers.registry.replicate_layer(&RequestContext::by_owner(repository), layer).await
     }
 
     /// Fetches the layers that this node lacks as a replica holder. Returns a description of the first layer that
@@ -129,9 +132,8 @@ impl Replication {
             if !ranking.iter().take(copies).any(|node| *node == self.peers.discovery.id()) {
                 continue;
             }
-            let context = RequestContext::by_owner(repository);
             for layer in self.missing_layers(repository).await? {
-                let error = match self.peers.registry.replicate_layer(&context, &layer).await {
+                let error = match self.fetch_layer(repository, &layer).await {
                     // Skip an unknown layer: no member has it, so none can lose it.
                     Ok(()) | Err(Error::BlobUnknown) => continue,
                     Err(error) => error,
