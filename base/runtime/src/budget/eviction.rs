@@ -117,7 +117,7 @@ impl DiskBudget {
                 tracing::debug!(%error, "writing the ballast file failed; retrying");
             }
             let has_room = self.evict_for(runtime, Priority::Cache, 0, Goal::Headroom).await.is_some();
-            // A node that refuses pushes may get none, so it cannot wait for one to evict what is left.
+            // Restore the reserve now: a node below it may get no push that would trigger this eviction.
             if !has_room && self.queue.lock().await.bytes > 0 {
                 drop(self.evict_for(runtime, Priority::Push, 0, Goal::Write).await);
             }

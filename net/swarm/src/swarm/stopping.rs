@@ -71,7 +71,7 @@ impl Swarm {
             .into_iter()
             .filter(|name| !sharing.is_shared(name) || is_unreplicated(name))
             .partition(|name| sharing.is_offered(name));
-        // The census wants no more holders than there are members, so it is content if this node is the last.
+        // `lacks_accounts` is false for the last member, because no other member could hold a copy.
         let accounts = &self.connection.accounts;
         let has_only_copy =
             census.account_holders == 0 && accounts.is_shared() && accounts.store.has_own_state()?;
