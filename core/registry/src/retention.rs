@@ -87,15 +87,21 @@ impl RetentionRules {
             }
             let holders = self.holders.others(repository).await;
             let request = PruneUntagged { unused_for, dry_run, pruned: BTreeSet::new() };
-            let (removed, mut bytes) = self.prune_untagged_on_all(repository, &holders, &request).await?;
+            let (mut removed, mut bytes) = self.prune_untagged_on_all(repository, &holders, &request).await?;
             if dry_run || holders.is_empty() {
                 return Ok((removed, bytes));
             }
             // A member that has learned of a removal before its own turn has put the image into its bin.
+            let mut late = BTreeSet::new();
             for page in removed.chunks(PRUNED_PAGE) {
                 let request = PruneUntagged { unused_for, dry_run, pruned: page.iter().cloned().collect() };
-                bytes += self.prune_untagged_on_all(repository, &holders, &request).await?.1;
+                let (more, more_bytes) = self.prune_untagged_on_all(repository, &holders, &request).await?;
+                late.extend(more);
+                bytes += more_bytes;
             }
+            // Those requests have also pruned the manifests that became due meanwhile.
+            late.retain(|digest| !removed.contains(digest));
+            removed.extend(late);
             Ok((removed, bytes))
         })
     }
