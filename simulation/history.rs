@@ -26,8 +26,6 @@ pub(crate) struct History {
     pub(crate) has_collected: bool,
     /// Whether a member has run short of space, which can make it empty the bin.
     pub(crate) had_full_disk: bool,
-    /// Whether a clock has been wrong, so that a deletion may count as later than a push that followed it.
-    pub(crate) had_wrong_clock: bool,
     /// The images whose tags were deleted. They are garbage, of which a swarm makes no new replicas.
     released: BTreeSet<Name>,
     /// The images that may have gone by a collection, which leaves no tombstone.
@@ -80,7 +78,6 @@ impl History {
             step: 0,
             has_collected: false,
             had_full_disk: false,
-            had_wrong_clock: false,
             released: BTreeSet::new(),
             collected: BTreeSet::new(),
             has_absentee: false,
@@ -207,12 +204,6 @@ impl History {
                 }
                 if self.has_unseen_deletion(member, manifest) {
                     writes.extend(gone(&[Name::Tag(repository, tag)], false));
-                }
-                if self.had_wrong_clock
-                    && self.setup.kind == Kind::Swarm
-                    && self.has_unseen_deletion(member, Name::Tag(repository, tag))
-                {
-                    self.released.insert(manifest);
                 }
                 writes
             }

@@ -155,8 +155,6 @@ impl Run {
         let faults = self.group.faults.borrow();
         self.history.suspect(faults.iter().map(|(member, _)| *member));
         self.history.had_full_disk |= faults.iter().any(|(_, fault)| matches!(fault, Fault::FullDisk { .. }));
-        self.history.had_wrong_clock |=
-            faults.iter().any(|(_, fault)| matches!(fault, Fault::ClockAhead { .. }));
         // If the quorum is split off, the members that no fault has hit are the ones that fall behind.
         if self.group.setup.kind == Kind::Cluster
             && self.group.healthy().len() * 2 < self.group.numbers().count()

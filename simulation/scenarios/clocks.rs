@@ -32,6 +32,34 @@ fn a_corrected_push_still_replaces_one_from_a_slightly_fast_clock() {
 }
 
 #[test]
+fn a_deletion_keeps_an_image_that_its_member_has_not_seen() {
+    const UNSEEN: usize = 2;
+    let deletion = Change::DeleteTag { repository: APP, tag: "v1", by_rest: false };
+    // With the fast clock, the deletion wins although the push follows it.
+    for has_fast_clock in [true, false] {
+        play(swarm(3, 3), "", async move |scene| {
+            scene.push(0, APP, "v1", IMAGE).await;
+            scene.group.settle().await.unwrap();
+            scene.group.inflict(1, Fault::Isolate);
+            if has_fast_clock {
+                scene.group.inflict(2, Fault::ClockAhead { seconds: 120 });
+                scene.users.change(scene.group.host(2), deletion).await.expect(202);
+                scene.push(1, APP, "v1", UNSEEN).await;
+            } else {
+                scene.push(1, APP, "v1", UNSEEN).await;
+                scene.wait(1).await;
+                scene.users.change(scene.group.host(2), deletion).await.expect(202);
+            }
+            scene.group.heal().await.unwrap();
+            scene.group.settle().await.unwrap();
+            scene.group.inflict(1, Fault::Kill);
+            scene.get(0, &format!("/v2/{APP}/manifests/v1")).await.expect(404);
+            scene.pull(0, scene.users.images[UNSEEN].manifest.digest.as_str(), UNSEEN).await;
+        });
+    }
+}
+
+#[test]
 fn two_slow_clocks_do_not_correct_the_times_of_an_absent_member() {
     play(swarm(3, 3), "", async |scene| {
         scene.push(2, APP, "v1", IMAGE).await;

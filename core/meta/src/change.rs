@@ -67,9 +67,12 @@ pub struct NameChange {
     pub stamp: Stamp,
     /// Whether the node that made the change has user accounts, so that users log in to it.
     pub accounts: bool,
-    /// That node's signature over the other fields; `None` for changes made on this node, which are signed when they
+    /// That node's signature over the fields above; `None` for changes made on this node, which are signed when they
     /// are sent.
     pub signature: Option<[u8; SIGNATURE_BYTES]>,
+    /// For the deletion of a tag, the manifest that the tag had at the deleting node. `None` if the deletion came from
+    /// or through an earlier release. It is not signed: a wrong value only makes a node keep an image for longer.
+    pub last_target: Option<Digest>,
 }
 
 impl NameChange {

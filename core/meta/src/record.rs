@@ -14,6 +14,7 @@ pub mod v4;
 pub mod v5;
 pub mod v6;
 pub mod v7;
+pub mod v8;
 
 use crate::account::{ACCOUNT_BYTES_MAX, ACCOUNT_CHANGES_MAX, AccountChange};
 use crate::change::CHANGES_MAX;
@@ -29,7 +30,8 @@ pub const ENTRY_BYTES_MAX: usize = 9 << 20;
 /// included.
 #[must_use]
 pub fn encode(time_ms: u64, command: &Command) -> Vec<u8> {
-    v7::encode(time_ms, command)
+    v8::encode(time_ms, command)
+        .or_else(|| v7::encode(time_ms, command))
         .or_else(|| v6::encode(time_ms, command))
         .or_else(|| v5::encode(time_ms, command))
         .or_else(|| v4::encode(time_ms, command))
@@ -52,6 +54,7 @@ pub fn decode(index: u64, bytes: &[u8]) -> Result<JournalEntry, RecordError> {
         v5::VERSION => v5::decode(rest),
         v6::VERSION => v6::decode(rest),
         v7::VERSION => v7::decode(rest),
+        v8::VERSION => v8::decode(rest),
         version => Err(RecordError::Version(version)),
     }?;
     Ok(JournalEntry { index, time_ms, command })

@@ -385,7 +385,8 @@ fn write_lines<W: Write>(
     }
     write_table(lines, view, Table::Changes, &|_, row| {
         let (repository, name) = key::split_repository(&row.key)?;
-        let ChangeRow { target, stamp, accounts, signature, arrived_ms } = ChangeRow::decode(&row.value)?;
+        let ChangeRow { target, stamp, accounts, signature, arrived_ms, last_target } =
+            ChangeRow::decode(&row.value)?;
         Ok(Line::Change(line::Change {
             repository,
             name: key::name(name)?.to_string(),
@@ -395,6 +396,7 @@ fn write_lines<W: Write>(
             accounts,
             signature: signature.map(|signature| hex::encode(&signature)),
             arrived_ms,
+            last_target,
         }))
     })?;
     write_table(lines, view, Table::Unused, &|_, row| {
@@ -540,14 +542,24 @@ fn load_lines<R: BufRead>(
 }
 
 fn parse_change(line: line::Change) -> Option<(RepositoryName, Reference, ChangeRow)> {
-    let line::Change { repository, name, target, time_ms, node, accounts, signature, arrived_ms } = line;
+    let line::Change {
+        repository,
+        name,
+        target,
+        time_ms,
+        node,
+        accounts,
+        signature,
+        arrived_ms,
+        last_target,
+    } = line;
     let signature = match signature {
         Some(digits) => Some(hex::decode(&digits)?.try_into().ok()?),
         None => None,
     };
     let stamp = Stamp { time_ms, node: node.parse().ok()? };
     let name = Reference::parse(&name).ok()?;
-    Some((repository, name, ChangeRow { target, stamp, accounts, signature, arrived_ms }))
+    Some((repository, name, ChangeRow { target, stamp, accounts, signature, arrived_ms, last_target }))
 }
 
 /// The file of a snapshot.

@@ -762,6 +762,6 @@ impl View {
 }
 
 fn name_change(repository: &RepositoryName, name: Reference, row: ChangeRow) -> NameChange {
-    let ChangeRow { target, stamp, accounts, signature, .. } = row;
-    NameChange { repository: repository.clone(), name, target, stamp, accounts, signature }
+    let ChangeRow { target, stamp, accounts, signature, last_target, .. } = row;
+    NameChange { repository: repository.clone(), name, target, stamp, accounts, signature, last_target }
 }

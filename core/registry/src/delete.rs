@@ -266,7 +266,15 @@ impl Deleter {
                 .fold(self.local.runtime.clock.unix_ms(), u64::max);
             let repository = repository.clone();
             let stamp = Stamp { time_ms, node };
-            let tombstone = NameChange { repository, name, target: None, stamp, accounts, signature: None };
+            let tombstone = NameChange {
+                repository,
+                name,
+                target: None,
+                stamp,
+                accounts,
+                signature: None,
+                last_target: None,
+            };
             self.local.submit(Command::MergeChanges { changes: vec![tombstone] }).await??;
         }
         self.fetcher.names.deleted(repository).await;

@@ -311,6 +311,7 @@ impl Planner<'_> {
             stamp: Stamp { time_ms, node: self.member.node },
             accounts: self.member.accounts,
             signature: None,
+            last_target: None,
         }
     }
 

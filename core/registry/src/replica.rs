@@ -126,7 +126,8 @@ impl Replicas {
         let repository = repository.clone();
         let target = Some(digest.clone());
         let stamp = Stamp { time_ms, node };
-        let change = NameChange { repository, name, target, stamp, accounts, signature: None };
+        let change =
+            NameChange { repository, name, target, stamp, accounts, signature: None, last_target: None };
         self.local.submit(Command::MergeChanges { changes: vec![change] }).await??;
         Ok(())
     }

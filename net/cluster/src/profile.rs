@@ -33,7 +33,7 @@ impl Versions {
     /// The versions of this release.
     pub(crate) const OWN: Self = Self {
         messages: 6,
-        records: record::v7::VERSION,
+        records: record::v8::VERSION,
         settings: dockless_rest::settings::LEVEL,
         volumes: 1,
     };

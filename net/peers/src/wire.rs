@@ -156,6 +156,9 @@ pub struct Change {
     /// Extra information about an immutable tag. The sender adds it, and it is not signed. Earlier releases have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) immutable: Option<Attestation>,
+    /// See [`NameChange::last_target`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_target: Option<Digest>,
 }
 
 impl Change {
@@ -171,6 +174,7 @@ impl Change {
             accounts: change.accounts,
             signature: hex::encode(&signature),
             immutable: None,
+            last_target: change.last_target,
         }
     }
 
@@ -196,6 +200,7 @@ impl Change {
             stamp: Stamp { time_ms: self.time_ms, node: self.node.parse().ok()? },
             accounts: self.accounts,
             signature: Some(signature),
+            last_target: self.last_target,
         };
         let is_valid = is_stored(&change)
             || dockless_transport::verify(&change.stamp.node, &change.signed_bytes(), &signature);
@@ -396,6 +401,7 @@ mod tests {
             stamp: Stamp { time_ms: 5, node: writer.id() },
             accounts: false,
             signature: None,
+            last_target: None,
         };
         let sent = Change::of(change.clone(), |bytes| writer.sign(bytes));
         let read: Change = serde_json::from_str(&serde_json::to_string(&sent).unwrap()).unwrap();

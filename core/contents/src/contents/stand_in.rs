@@ -169,7 +169,9 @@ impl Contents {
             // Stop at an image that a user has deleted, because neither that image nor an older one may be served
             // again.
             let unused = view.unused_since(ReferenceKind::Manifest, repository, &image)?;
-            if unused.is_some_and(|unused| unused.cause == UnusedCause::Released) {
+            if unused.is_some_and(|unused| unused.cause == UnusedCause::Released)
+                || view.bin().has_tag(repository, tag, &image)?
+            {
                 break;
             }
             if is_whole(&view, repository, &image)? {

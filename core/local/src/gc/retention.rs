@@ -410,6 +410,7 @@ impl Pruner {
             stamp,
             accounts,
             signature: None,
+            last_target: None,
         };
         if self.local.submit(Command::MergeChanges { changes: vec![change] }).await??.is_empty() {
             return Err(Error::TagChanged);

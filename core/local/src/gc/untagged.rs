@@ -201,7 +201,15 @@ impl Run<'_> {
             let repository = repository.clone();
             deletions.push((
                 digest.clone(),
-                NameChange { repository, name, target: None, stamp, accounts, signature: None },
+                NameChange {
+                    repository,
+                    name,
+                    target: None,
+                    stamp,
+                    accounts,
+                    signature: None,
+                    last_target: None,
+                },
             ));
         }
         drop(view);

@@ -54,7 +54,7 @@ pub(super) fn stamp(
     command: &Command,
     events: &[Event],
 ) -> Result<(), TableError> {
-    let (repository, mut names) = match command {
+    let (repository, pushed) = match command {
         Command::PutManifest(put) => {
             let tags = put.tags.iter().map(|tag| (Reference::Tag(tag.clone()), Some(put.digest.clone())));
             let manifest = (Reference::Digest(put.digest.clone()), Some(put.digest.clone()));
@@ -69,16 +69,19 @@ pub(super) fn stamp(
         _ => return Ok(()),
     };
     let Some(Member { node, accounts }) = member(tables)? else { return Ok(()) };
-    names.extend(events.iter().filter_map(|event| match event {
-        Event::TagDeleted { tag, .. } => Some((Reference::Tag(tag.clone()), None)),
-        Event::ManifestDeleted { digest, .. } => Some((Reference::Digest(digest.clone()), None)),
+    let pushed = pushed.into_iter().map(|(name, target)| (name, target, None));
+    let deleted = events.iter().filter_map(|event| match event {
+        Event::TagDeleted { tag, digest, .. } => {
+            Some((Reference::Tag(tag.clone()), None, Some(digest.clone())))
+        }
+        Event::ManifestDeleted { digest, .. } => Some((Reference::Digest(digest.clone()), None, None)),
         _ => None,
-    }));
-    for (name, target) in names {
+    });
+    for (name, target, last_target) in pushed.chain(deleted) {
         // The new stamp must win over the stored one, even if this node's clock is behind.
         let previous_ms = find(tables, repository, &name)?.map_or(0, |previous| previous.stamp.time_ms);
         let stamp = Stamp { time_ms: time_ms.max(previous_ms + 1), node };
-        let row = ChangeRow { target, stamp, accounts, signature: None, arrived_ms: None };
+        let row = ChangeRow { target, stamp, accounts, signature: None, arrived_ms: None, last_target };
         put(tables, repository, &name, &row)?;
     }
     Ok(())
@@ -92,7 +95,7 @@ pub(super) fn merge(
 ) -> Result<Outcome, TableError> {
     let mut events = Vec::new();
     for change in changes {
-        let NameChange { repository, name, target, stamp, accounts, signature } = change;
+        let NameChange { repository, name, target, stamp, accounts, signature, .. } = change;
         if newest_stamp(tables, repository, name)?.is_some_and(|known| known >= *stamp) {
             release_if_untagged(tables, change, time_ms)?;
             continue;
@@ -101,6 +104,7 @@ pub(super) fn merge(
         // A signature marks another member's change: this node signs its own changes only when it sends them.
         let stamp_ms = signature.is_some().then_some(stamp.time_ms);
         let deletion = Deletion { repository, time: DeletionTime { since_ms: time_ms, stamp_ms } };
+        let mut last_target = change.last_target.clone();
         match (name, target) {
             (Reference::Tag(tag), Some(digest)) => {
                 // A time of 0 means that the time is unknown.
@@ -112,7 +116,14 @@ pub(super) fn merge(
                     crate::history::note(tables, repository, tag, &digest, time_ms)?;
                     deletion.note_tag(tables, tag, &digest)?;
                     events.push(tag::remove(tables, &mut counts, repository, tag, &digest)?);
-                    unused::list_manifest(tables, repository, &digest, time_ms, UnusedCause::Released)?;
+                    // A deletion gives up only the image that its author had. Another image stays like any that has
+                    // lost its tag to a later push, because a deployment may be pinned to it.
+                    let is_other_image = last_target.as_ref().is_some_and(|meant| *meant != digest);
+                    let cause = if is_other_image { UnusedCause::TagMoved } else { UnusedCause::Released };
+                    unused::list_manifest(tables, repository, &digest, time_ms, cause)?;
+                    if signature.is_none() {
+                        last_target.get_or_insert(digest);
+                    }
                 }
             }
             (Reference::Digest(digest), None) => {
@@ -132,6 +143,7 @@ pub(super) fn merge(
             accounts: *accounts,
             signature: *signature,
             arrived_ms: Some(time_ms),
+            last_target,
         };
         put(tables, repository, name, &row)?;
     }
@@ -284,5 +296,6 @@ pub(crate) fn of_tag(
         accounts: member.accounts,
         signature: None,
         arrived_ms: None,
+        last_target: None,
     }))
 }

@@ -33,7 +33,14 @@ pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<
                     Reference::Digest(digest) => Some(digest.clone()),
                 };
                 let stamp = Stamp { time_ms, node: ALONE };
-                ChangeRow { target, stamp, accounts: false, signature: None, arrived_ms: None }
+                ChangeRow {
+                    target,
+                    stamp,
+                    accounts: false,
+                    signature: None,
+                    arrived_ms: None,
+                    last_target: None,
+                }
             }
             // The stored time was in the future. The change becomes this node's own, with the corrected time.
             (NewStamp::Corrected(time_ms), Some(stored), Some(member)) => {

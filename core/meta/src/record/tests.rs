@@ -202,6 +202,7 @@ fn the_format_of_swarm_records_has_not_changed() {
         stamp: Stamp { time_ms: 300, node },
         accounts: false,
         signature,
+        last_target: None,
     };
     let changes = vec![
         change(Reference::Tag(tag("v1")), Some(x.clone()), Some([9; 64])),
@@ -284,6 +285,26 @@ fn the_format_of_shared_bucket_records_has_not_changed() {
         assert_eq!(hex(&written), format!("06{}", expected.replace('X', x().hex())), "{command:?}");
         assert_eq!(decode(9, &written).map(|entry| entry.command), Ok(command));
     }
+}
+
+#[test]
+fn the_format_of_deletions_with_their_manifest_has_not_changed() {
+    let deletion = NameChange {
+        repository: repository("a"),
+        name: Reference::Tag(tag("v1")),
+        target: None,
+        stamp: Stamp { time_ms: 300, node: NodeId([7; 32]) },
+        accounts: false,
+        signature: None,
+        last_target: Some(digest("x")),
+    };
+    let command = Command::MergeChanges {
+        changes: vec![deletion.clone(), NameChange { last_target: None, ..deletion }],
+    };
+    let written = encode(300, &command);
+    let change = format!("01610002763100ac02{}0000", "07".repeat(32));
+    assert_eq!(hex(&written), format!("0801ac0202{change}0102{}{change}00", digest("x").hex()));
+    assert_eq!(decode(9, &written).map(|entry| entry.command), Ok(command));
 }
 
 #[test]

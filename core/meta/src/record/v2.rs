@@ -73,8 +73,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(u64, Command), RecordError> {
     Ok((time_ms, command))
 }
 
-fn write_change(writer: &mut FieldWriter, change: &NameChange) {
-    let NameChange { repository, name, target, stamp, accounts, signature } = change;
+pub(super) fn write_change(writer: &mut FieldWriter, change: &NameChange) {
+    let NameChange { repository, name, target, stamp, accounts, signature, .. } = change;
     writer.text(repository.as_str());
     write_name(writer, name);
     let row = ChangeRow {
@@ -83,15 +83,16 @@ fn write_change(writer: &mut FieldWriter, change: &NameChange) {
         accounts: *accounts,
         signature: *signature,
         arrived_ms: None,
+        last_target: None,
     };
     row.write(writer);
 }
 
-fn read_change(reader: &mut FieldReader<'_>) -> Result<NameChange, RecordError> {
+pub(super) fn read_change(reader: &mut FieldReader<'_>) -> Result<NameChange, RecordError> {
     let repository = reader.repository()?;
     let name = read_name(reader)?;
     let ChangeRow { target, stamp, accounts, signature, .. } = ChangeRow::read(reader)?;
-    Ok(NameChange { repository, name, target, stamp, accounts, signature })
+    Ok(NameChange { repository, name, target, stamp, accounts, signature, last_target: None })
 }
 
 pub(super) fn write_name(writer: &mut FieldWriter, name: &Reference) {

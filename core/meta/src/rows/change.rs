@@ -21,13 +21,19 @@ pub(crate) struct ChangeRow {
     /// When the change arrived from another node, by this node's clock. `None` for changes by clients of this node, and
     /// in rows of earlier releases.
     pub(crate) arrived_ms: Option<u64>,
+    /// See [`NameChange::last_target`](crate::NameChange::last_target).
+    pub(crate) last_target: Option<Digest>,
 }
 
 impl ChangeRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut writer = FieldWriter::with_capacity(160);
         self.write(&mut writer);
-        if let Some(arrived_ms) = self.arrived_ms {
+        if let Some(last_target) = &self.last_target {
+            // Fields are recognised by their position, so 0 stands for a missing time.
+            writer.integer(self.arrived_ms.unwrap_or(0));
+            writer.digest(last_target);
+        } else if let Some(arrived_ms) = self.arrived_ms {
             writer.integer(arrived_ms);
         }
         writer.finish()
@@ -39,11 +45,15 @@ impl ChangeRow {
         if !reader.is_empty() {
             row.arrived_ms = Some(reader.integer()?);
         }
+        if !reader.is_empty() {
+            row.arrived_ms = row.arrived_ms.filter(|arrived_ms| *arrived_ms != 0);
+            row.last_target = Some(reader.digest()?);
+        }
         reader.end()?;
         Ok(row)
     }
 
-    /// Writes all fields except `arrived_ms`. The write-ahead log stores changes in this form.
+    /// Writes all fields except `arrived_ms` and `last_target`. The write-ahead log stores changes in this form.
     pub(crate) fn write(&self, writer: &mut FieldWriter) {
         writer.optional(self.target.as_ref(), FieldWriter::digest);
         writer.integer(self.stamp.time_ms);
@@ -59,6 +69,7 @@ impl ChangeRow {
             accounts: reader.flag()?,
             signature: reader.optional(array)?,
             arrived_ms: None,
+            last_target: None,
         })
     }
 }

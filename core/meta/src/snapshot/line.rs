@@ -202,6 +202,9 @@ pub struct Change {
     /// When the change arrived from another member, by this node's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrived_ms: Option<u64>,
+    /// For the deletion of a tag, the manifest that the tag had at the deleting node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_target: Option<Digest>,
 }
 
 /// A manifest or blob that may be unused.

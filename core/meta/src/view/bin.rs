@@ -1,6 +1,6 @@
 //! Reads the recycle bin: deleted content that can still be restored.
 
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, RepositoryName, Tag};
 use serde::{Deserialize, Serialize};
 
 use super::View;
@@ -76,6 +76,16 @@ impl BinView<'_> {
             Some(BinContent::Blob { size }) => Ok(Some(size)),
             _ => Ok(None),
         }
+    }
+
+    /// Whether `tag` was deleted while it pointed to the manifest.
+    pub fn has_tag(
+        self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        digest: &Digest,
+    ) -> Result<bool, LedgerError> {
+        Ok(self.content(repository, digest, &format!(":{tag}"))?.is_some())
     }
 
     /// Whether garbage collection must keep the file of a blob, because some repository has a bin entry for the blob.

@@ -203,7 +203,15 @@ impl Removal<'_> {
             let after_ms = known.map_or(0, |known| known.stamp.time_ms);
             let stamp = Stamp { time_ms: earliest_ms.max(after_ms + 1), node };
             let repository = repository.clone();
-            changes.push(NameChange { repository, name, target: None, stamp, accounts, signature: None });
+            changes.push(NameChange {
+                repository,
+                name,
+                target: None,
+                stamp,
+                accounts,
+                signature: None,
+                last_target: None,
+            });
         }
         local.submit(Command::MergeChanges { changes }).await??;
         fetcher.names.deleted(repository).await;

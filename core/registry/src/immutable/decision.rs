@@ -171,6 +171,7 @@ mod tests {
             stamp,
             accounts: false,
             signature: None,
+            last_target: None,
         };
         let attests = from.rule_since_ms.is_some() && !from.is_cache;
         let attestation = attests.then_some(Attestation { pushed_ms, rejected: None });

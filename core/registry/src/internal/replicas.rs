@@ -103,7 +103,13 @@ impl InternalRegistry {
                 // Merge the missed change that pointed the tag to the image. The change gets the time 0, so that it
                 // loses against the deletion.
                 let stamp = Stamp { time_ms: 0, ..deletion.stamp };
-                let missed = NameChange { target: Some(image.clone()), stamp, signature: None, ..deletion };
+                let missed = NameChange {
+                    target: Some(image.clone()),
+                    stamp,
+                    signature: None,
+                    last_target: None,
+                    ..deletion
+                };
                 self.local.submit(Command::MergeChanges { changes: vec![missed] }).await??;
             }
             Ok(())

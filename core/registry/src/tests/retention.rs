@@ -284,6 +284,7 @@ fn a_tag_pushed_again_on_another_member_is_recent() {
         stamp: Stamp { time_ms: machine.simulation.runtime().clock.unix_ms(), node: NodeId([1; 32]) },
         accounts: false,
         signature: None,
+        last_target: None,
     };
     machine.run(machine.registry.merge_changes(vec![change])).unwrap();
     machine.collect(Wait::Full);

@@ -215,6 +215,7 @@ mod tests {
             stamp: Stamp { time_ms: 2 * LIMIT_MS + u64::from(member), node: NodeId([member; 32]) },
             accounts: false,
             signature: None,
+            last_target: None,
         }
     }
 

@@ -61,6 +61,7 @@ mod tests {
                 stamp: Stamp { time_ms, node },
                 accounts: true,
                 signature: Some([0; 64]),
+                last_target: None,
             };
             late.covers(&excluded.to_string(), &change, arrived_ms)
         };

@@ -67,6 +67,7 @@ fn of_tag(name: &str, target: Option<&str>, time_ms: u64, node: NodeId) -> NameC
         stamp: Stamp { time_ms, node },
         accounts: false,
         signature: None,
+        last_target: None,
     }
 }
 
@@ -216,6 +217,28 @@ fn a_tag_that_arrives_after_its_deletion_releases_its_image() {
 }
 
 #[test]
+fn the_deletion_of_a_tag_releases_only_the_image_that_its_node_had() {
+    let mut deleting = Node::member(OTHER);
+    deleting.submit(10, put("a", "seen", &["v1"])).unwrap();
+    deleting.submit(30, delete_tag("a", "v1")).unwrap();
+    // This node has never had the tag, and only passes the deletion on.
+    let mut relay = Node::member(NodeId([3; 32]));
+    relay.submit(40, Command::MergeChanges { changes: deleting.changes() }).unwrap();
+    let cause = |image, changes| {
+        let mut node = Node::member(US);
+        node.submit(20, put("a", image, &["v1"])).unwrap();
+        node.submit(50, Command::MergeChanges { changes }).unwrap();
+        assert_eq!(node.tag("v1"), None);
+        let unused = node.view().unused_since(ReferenceKind::Manifest, &repository("a"), &digest(image));
+        unused.unwrap().unwrap().cause
+    };
+    assert_eq!(cause("seen", relay.changes()), UnusedCause::Released);
+    assert_eq!(cause("unseen", relay.changes()), UnusedCause::TagMoved);
+    let of_earlier_release = of_tag("v1", None, 30, OTHER);
+    assert_eq!(cause("unseen", vec![of_earlier_release]), UnusedCause::Released);
+}
+
+#[test]
 fn a_restamp_skips_a_name_that_has_changed_meanwhile() {
     use crate::change::{NewStamp, Restamp};
     let mut node = Node::member(US);
@@ -229,6 +252,7 @@ fn a_restamp_skips_a_name_that_has_changed_meanwhile() {
         stamp,
         accounts: true,
         signature: None,
+        last_target: None,
     };
     node.submit(0, Command::MergeChanges { changes: vec![change] }).unwrap();
     let mut restamp = |from_ms, to| {
