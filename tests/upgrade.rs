@@ -15,6 +15,10 @@ const ACCOUNTS: (&str, &str) = ("DOCKLESS_ACCESS_ACCOUNTS", "true");
 /// A push is then available while any one member is stopped.
 const ACKNOWLEDGE: (&str, &str) = ("DOCKLESS_SWARM_ACKNOWLEDGE", "2");
 
+/// A guest may send the layers of a push to one member, and its manifest to another. If the first one stops in between,
+/// 0.3.0 refuses the manifest only with this setting.
+const REQUIRE_BLOBS: (&str, &str) = ("DOCKLESS_MANIFESTS_REQUIRE_BLOBS", "true");
+
 /// Three members of the earlier release, whose clients find them at the same port after a restart.
 async fn earlier(kind: Kind, settings: &[(&str, &str)]) -> [Machine; 3] {
     let mut machines = [(); 3].map(|()| {
@@ -124,7 +128,7 @@ async fn a_cluster_is_upgraded_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs the binary of an earlier release"]
 async fn a_swarm_behind_guests_is_upgraded_under_load() {
-    let mut machines = earlier(Kind::Swarm, &[ACKNOWLEDGE, ACCOUNTS]).await;
+    let mut machines = earlier(Kind::Swarm, &[ACKNOWLEDGE, ACCOUNTS, REQUIRE_BLOBS]).await;
     let token = crate::guests::guest_token(&machines[0]);
     let mut guests = [(); 2].map(|()| earlier_cache(&[("DOCKLESS_SWARM_TOKEN", &token)]));
     let clients = logins(&machines, &guests);

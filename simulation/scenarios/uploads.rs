@@ -98,3 +98,49 @@ fn a_push_uploads_a_layer_again_whose_only_member_is_lost() {
         scene.pull(2, "v1", PLATFORM).await;
     });
 }
+
+#[test]
+fn a_push_does_not_succeed_without_a_layer_that_it_has_left_at_an_absent_member() {
+    for fault in [None, Some(Fault::Kill), Some(Fault::Pause), Some(Fault::Isolate)] {
+        for (members, first, second) in [(3, 0, 1), (3, 1, 2), (3, 2, 0), (2, 0, 1)] {
+            play(swarm(members, 2), "", async move |scene| {
+                scene.push(0, APP, "v2", 2).await;
+                scene.group.settle().await.unwrap();
+                let image = &scene.users.images[IMAGE];
+                for blob in image.blobs() {
+                    let target = format!("/v2/{APP}/blobs/uploads/?digest={}", blob.digest);
+                    scene.users.send(scene.group.host(first), "POST", &target, Some(blob)).await.expect(201);
+                }
+                match fault {
+                    Some(fault) => scene.group.inflict(first, fault),
+                    None => scene.stop(first).await,
+                }
+                let target = format!("/v2/{APP}/manifests/v1");
+                let host = scene.group.host(second);
+                scene.users.send(host, "PUT", &target, Some(&image.manifest)).await.expect(503);
+                scene.push(second, APP, "v1", IMAGE).await;
+                scene.pull(second, "v1", IMAGE).await;
+            });
+        }
+    }
+}
+
+#[test]
+fn an_incomplete_image_is_accepted_while_all_members_answer_or_one_is_long_gone() {
+    play(swarm(3, 2), "", async |scene| {
+        scene.group.settle().await.unwrap();
+        let target = format!("/v2/{APP}/manifests/v1");
+        let manifest = Some(&scene.users.images[IMAGE].manifest);
+        scene.users.send(scene.group.host(0), "PUT", &target, manifest).await.expect(201);
+        scene.stop(2).await;
+        scene.wait(60).await;
+        scene.group.calendar.jump_wall(25 * 3_600_000);
+        scene.wait(60).await;
+        let manifest = Some(&scene.users.images[IMAGE].manifest);
+        scene
+            .users
+            .send(scene.group.host(0), "PUT", "/v2/team/other/manifests/v1", manifest)
+            .await
+            .expect(201);
+    });
+}

@@ -122,8 +122,12 @@ impl Members {
                 }
             }
             let put = client.put(&manifest_path(number)).header("content-type", &image.manifest.media_type);
-            if available(put.body(image.manifest.bytes.clone()), &[201]).await?.is_some() {
-                return Ok(());
+            match available(put.body(image.manifest.bytes.clone()), &[201, 400]).await? {
+                Some(response) if response.status == 201 => return Ok(()),
+                // A guest has left a layer at a member that has stopped since.
+                Some(response) if response.error_codes()[0] == "MANIFEST_BLOB_UNKNOWN" => {}
+                Some(response) => return Err(format!("image {number} is refused: {response:?}")),
+                None => {}
             }
         }
         Err(format!("no member takes image {number}"))

@@ -139,6 +139,12 @@ pub enum NamesError {
          are gone for good with `dockless swarm forget`"
     )]
     HoldersUnreachable,
+    /// A pushed manifest lacks this blob, and a member that may have taken its upload is offline or silent.
+    #[error(
+        "the blob {0} is not here, and may have been uploaded to a member of the swarm that is unreachable: push the \
+         image again, or wait until that member is back"
+    )]
+    UploadUnreachable(Digest),
     /// Members that may have entries of a list are offline or silent.
     #[error(
         "this list may lack entries, because members of the swarm that may have them do not answer: try again when \
@@ -222,6 +228,13 @@ pub trait Names: Send + Sync {
         repository: &RepositoryName,
         name: Option<&Reference>,
     ) -> Result<(), NamesError>;
+
+    /// Confirms that no other node has taken the upload of a blob for which [`Names::confirm_absent`] has just
+    /// succeeded. An upload has no replicas until its manifest is pushed, so any one node may have the only copy.
+    ///
+    /// # Errors
+    /// A node that may have it is unreachable.
+    fn confirm_not_uploaded(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), NamesError>;
 
     /// Checks that a list has the entries of all members. `begun` is when the listing began, on the monotonic clock.
     ///

@@ -104,6 +104,10 @@ impl Replicas {
             if is_linked || is_promised || missing > MISSING_MAX {
                 return Err(Error::ManifestBlobUnknown(vec![digest]));
             }
+            // Behind a load balancer or a guest, the requests of one push may have reached several members.
+            if let Some(others) = &self.fetcher.names.0 {
+                others.confirm_not_uploaded(repository, &digest)?;
+            }
         }
         Ok(())
     }

@@ -176,6 +176,24 @@ impl NameResolver {
         Ok(())
     }
 
+    /// Whether a member that does not answer may have taken the upload of a blob, as part of a push that has continued
+    /// here. Caches count only briefly, because they often stay away for long.
+    pub(crate) fn upload_may_be_away(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        let clock = &self.peers.runtime.clock;
+        let is_recent = |at: Duration| clock.monotonic() < at + REUSED_FOR;
+        let query = self.evidence.queries.get(&(repository.clone(), Some(Reference::Digest(digest.clone()))));
+        if query.is_some_and(|(_, coverage)| !coverage.silent.is_empty())
+            || self.evidence.failed_lookups.get(digest).is_some_and(is_recent)
+        {
+            return true;
+        }
+        let is_lost = |member: &Member| {
+            let doubted_for_ms = if member.is_cache { self.peers.lost_together_ms() } else { DOUBTED_FOR_MS };
+            !member.is_reachable() && clock.unix_ms() < member.seen_ms + doubted_for_ms
+        };
+        !self.peers.discovery.select(|member| is_lost(member).then_some(())).is_empty()
+    }
+
     /// Whether this is one of two servers, and the other one is off. Each server has everything that the other has
     /// confirmed.
     async fn answers_for_both(&self, repository: &RepositoryName) -> bool {

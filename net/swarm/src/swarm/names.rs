@@ -118,6 +118,15 @@ impl Names for Swarm {
         }
     }
 
+    fn confirm_not_uploaded(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), NamesError> {
+        match self.running_for(repository) {
+            Some(running) if running.names.upload_may_be_away(repository, digest) => {
+                Err(NamesError::UploadUnreachable(digest.clone()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError> {
         match self.connection.running() {
             // An agent or a guest only caches another registry. So do the other nodes of its swarm, so its lists need
