@@ -7,6 +7,7 @@
 mod guests;
 mod rollout;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_accounts::SharedAccounts;
 use dockless_exchange::Pieces;
-use dockless_meta::Member as Identity;
+use dockless_meta::{Member as Identity, NodeId};
 use dockless_peers::{
     Clocks, DanglingTags, Departures, ExpiringStream, Guest, ListGaps, Liveness, Locator, MemberClient,
     NodeStatuses, Peers, Received, Redials, Role, Sent, Settings, Sharing, Stamps, State,
@@ -56,6 +57,9 @@ const PORT_FREE_WITHIN: Duration = Duration::from_secs(30);
 /// The delay before the list of members is saved. Several members often connect at the same time, and their addresses
 /// follow a moment later.
 const SETTLED_WITHIN: Duration = Duration::from_secs(1);
+
+/// The same delay for a new member. After a crash, only saved members get a rotated secret, or are asked for it.
+const NEW_MEMBER_SAVED_WITHIN: Duration = Duration::from_millis(100);
 
 /// How often the list of members is saved.
 const REMEMBER_EVERY: Duration = Duration::from_secs(30);
@@ -627,7 +631,24 @@ async fn keep_saving_members(running: Arc<Running>, state: State) {
             _ => false,
         };
         if !is_first {
-            running.peers.runtime.clock.sleep(SETTLED_WITHIN).await;
+            let with_address = written.iter().filter(|(_, addresses, ..)| !addresses.is_empty());
+            let saved = with_address.map(|(node, ..)| *node).collect();
+            let_members_settle(&running.peers, &saved).await;
+        }
+    }
+}
+
+/// Waits for [`SETTLED_WITHIN`], or until the address of a member is known that is not among the `saved` ones.
+async fn let_members_settle(peers: &Peers, saved: &BTreeSet<NodeId>) {
+    let clock = &peers.runtime.clock;
+    let until = clock.monotonic() + SETTLED_WITHIN;
+    while clock.monotonic() < until {
+        clock.sleep(NEW_MEMBER_SAVED_WITHIN).await;
+        let unsaved = peers.discovery.select(|member| {
+            (!member.addresses.is_empty() && !saved.contains(&member.node)).then_some(member.node)
+        });
+        if !unsaved.is_empty() {
+            return;
         }
     }
 }
