@@ -9,6 +9,7 @@
 //! waits. A moves its stamp to 10:00:00, and then B moves its stamp to 10:00:02. If B had moved first, the first push
 //! would win until A had moved too.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -101,13 +102,21 @@ impl Peers {
     async fn correct_stamps(self: Arc<Self>, limit_ms: u64, may_wait: bool) -> Result<usize, Error> {
         let view = self.registry.stored().view()?;
         let peers = self.clone();
+        let plausible_ms = self.newest_plausible().as_ms().min(limit_ms);
         let find = move || {
-            view.find_changes(|change, _| {
-                peers.stamps.note(change.stamp.time_ms.min(limit_ms));
-                change.stamp.time_ms > limit_ms
-            })
+            let latest_valid_ms = Cell::new(0);
+            let changes = view.find_changes(|change, _| {
+                let time_ms = change.stamp.time_ms;
+                peers.stamps.note(time_ms.min(limit_ms));
+                if time_ms <= plausible_ms {
+                    latest_valid_ms.set(latest_valid_ms.get().max(time_ms));
+                }
+                time_ms > limit_ms
+            });
+            changes.map(|changes| (changes, latest_valid_ms.get()))
         };
-        let mut changes = self.runtime.blocking("find timestamps in the future", find).await??;
+        let (mut changes, latest_valid_ms) =
+            self.runtime.blocking("find timestamps in the future", find).await??;
         let mut elsewhere = self.known_elsewhere(&changes).await;
         let present_ms = self.runtime.clock.unix_ms();
         if present_ms > limit_ms {
@@ -131,7 +140,9 @@ impl Peers {
         // New stamps must be later than the stamps at other members. A stamp that is only minutes ahead is never
         // corrected, so it would otherwise win against the change that has replaced it.
         let superseded_ms = elsewhere.values().map(|known| known.stamp.time_ms).max().unwrap_or(0);
-        let now_ms = present_ms.max(superseded_ms + 1);
+        // Those members may not answer, and this clock may be a little behind now. The manifest of a replaced tag still
+        // has the stamp of that push here.
+        let now_ms = present_ms.max(superseded_ms.max(latest_valid_ms) + 1);
         let names = changes.into_iter().map(|NameChange { repository, name, target, stamp, .. }| {
             let to_ms = match elsewhere.get(&(stamp.node, repository.clone(), name.clone())) {
                 // The author has replaced this change, so date the outdated copy just before its successor.
