@@ -14,7 +14,7 @@ use dockless_local::gc::bin::{LocalBin, PurgedHere};
 use dockless_local::{Error, LocalStorage, Manifest};
 use dockless_meta::{BinContent, BinEntry, BinScope};
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::async_trait;
+use dockless_runtime::{async_trait, timeout};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,8 @@ const ENTRIES_MAX: usize = 500_000;
 const MEMBERS_AT_ONCE: usize = 64;
 /// The timeout for one query to one member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// The timeout for all caches together, which is short because a laptop may have been closed a moment ago.
+const CACHES_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -90,7 +92,26 @@ impl BinMembers {
                 return Err(too_many());
             }
         }
+        if let BinScope::Repository(repository) = scope {
+            all.extend(self.deleted_at_caches(repository).await);
+        }
         Ok((all, missing))
+    }
+
+    /// The entries of the deletions that the caches of a swarm have accepted. The member that confirms such a deletion
+    /// may never have had the image, so at first only the cache has an entry. Caches that do not answer are left out.
+    async fn deleted_at_caches(&self, repository: &RepositoryName) -> Vec<BinEntry> {
+        if self.jobs.workers().topology != Topology::Swarm {
+            return Vec::new();
+        }
+        let mut caches = self.others(repository);
+        caches.retain(|member| member.rank == Rank::Cache && member.is_reachable);
+        let question = Question::List { scope: BinScope::Repository(repository.clone()), after: None };
+        let asking = self.ask_all::<Page>(&caches, &question);
+        let answers = timeout(&*self.local.runtime.clock, CACHES_ANSWER_WITHIN, asking).await;
+        let pages = answers.map(|(pages, _)| pages).unwrap_or_default();
+        let entries = pages.into_iter().flat_map(|page| page.entries);
+        entries.filter(|entry| entry.time.stamp_ms.is_none()).collect()
     }
 
     /// The bin entries of `member`, or of this node for `None`. The inner error says why the member did not answer.
