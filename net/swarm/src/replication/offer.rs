@@ -15,7 +15,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::spread::Parts;
 use dockless_peers::ledger::{CHANGED_MAX, blobs_in, blobs_of, latest_changes};
 use dockless_peers::wire::{Offer, OfferedManifest, Receipt};
-use dockless_peers::{ChangesQuery, PeerError, compat, post};
+use dockless_peers::{ChangesQuery, LocalReplicas as _, PeerError, compat, post};
 use dockless_transport::Member;
 use http::{Request, StatusCode};
 use http_body_util::Full;
@@ -260,6 +260,13 @@ impl Replication {
         manifest: &Digest,
         blob: &Digest,
     ) -> Result<bool, ReplicationError> {
+        // Only the replica holders are told when a tag is deleted.
+        let keeper = self.peers.registry.stored().view()?.keeper(repository, manifest)?;
+        if let Some(Keeper::Tag { tag, .. }) = keeper
+            && !self.state.role_in(repository).is_holder
+        {
+            Box::pin(self.names.refresh(repository, Some(&[Reference::Tag(tag)]))).await;
+        }
         let view = self.peers.registry.stored().view()?;
         let is_tagged = matches!(view.keeper(repository, manifest)?, Some(Keeper::Tag { .. }));
         // If the ledger still lists the blob, the blob was not collected: this node has lost its file.
