@@ -108,18 +108,20 @@ impl Contents {
         Box::pin(async move {
             let name = Reference::Tag(tag.clone());
             let freshness = self.fetcher.names.refresh(repository, Some(std::slice::from_ref(&name))).await;
-            let view = self.local.view()?;
-            if let Some(digest) = view.tag(repository, tag)? {
-                let since_ms = view.tagged_since(repository, tag, &digest)?;
-                return Ok(Some(TaggedImage::new(digest, since_ms, None)));
-            }
+            let mut view = self.local.view()?;
             // Confirm that no unreachable member may have the tag. Skip that if the ledger is up to date and records
             // the deletion of the tag.
-            if freshness != Freshness::Current || view.change(repository, &name)?.is_none() {
+            if view.tag(repository, tag)?.is_none()
+                && (freshness != Freshness::Current || view.change(repository, &name)?.is_none())
+            {
                 drop(view);
                 self.fetcher.confirm_absent(repository, Some(&name)).await?;
+                // The confirmation may have asked the members again, and received the tag.
+                view = self.local.view()?;
             }
-            Ok(None)
+            let Some(digest) = view.tag(repository, tag)? else { return Ok(None) };
+            let since_ms = view.tagged_since(repository, tag, &digest)?;
+            Ok(Some(TaggedImage::new(digest, since_ms, None)))
         })
     }
 

@@ -191,9 +191,14 @@ impl<'a> Pass<'a> {
                 ));
             }
             let record = self.interrupted_copy(task, inner).await?.or(record);
+            let record = self.copy_of_stand_in(task, inner, record.as_ref()).await?.or(record);
             if rule.direction == Direction::Push && rule.deletes && record.is_some() {
                 // This fails on a member that is cut off, for which the tag may be gone while the others have it.
-                self.copier.source.is_listed(&route.from, tag).await?;
+                let is_listed = self.copier.source.is_listed(&route.from, tag).await? == Some(true);
+                // Reading the list may have brought the tag from another member.
+                if is_listed && self.at_source(task).await?.is_some() {
+                    return Ok(None);
+                }
             }
             return self.pass_on_deletion(task, record).await.map(Some);
         };
@@ -310,6 +315,24 @@ impl<'a> Pass<'a> {
         };
         let current = self.copier.target_tag(&task.route, &task.tag).await?;
         Ok(Some(intent).filter(|intent| current.as_ref() == Some(&intent.digest)))
+    }
+
+    /// A member's own record of the image that the target has, if the `common` record names another image.
+    async fn copy_of_stand_in(
+        &self,
+        task: &Task,
+        inner: &str,
+        common: Option<&ReplicatedTag>,
+    ) -> Result<Option<ReplicatedTag>, SourceError> {
+        let mut copies = self.runner.rows.copies(inner, &task.tag).map_err(failed)?;
+        copies.retain(|(_, copy)| common.is_none_or(|common| common.digest != copy.digest));
+        if copies.is_empty() {
+            return Ok(None);
+        }
+        let current = self.copier.target_tag(&task.route, &task.tag).await?;
+        let matching =
+            copies.into_iter().map(|(_, copy)| copy).filter(|copy| current.as_ref() == Some(&copy.digest));
+        Ok(matching.max_by_key(|copy| copy.there_ms))
     }
 
     /// The plan of an image. If its platforms were `selected` before, this node has the result, and the index is not read.

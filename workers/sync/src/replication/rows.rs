@@ -7,6 +7,7 @@
 //! | `rule-NAME/confirmed` | that of the latest one that confirms deletions |
 //! | `rule-NAME/upload-KEY` | an unfinished upload, for the [`UploadJournal`] |
 //! | `rule-NAME/setting-REPOSITORY:TAG` | the [`ReplicatedTag`] of a tag that is being set at the target, by a rule that deletes |
+//! | `rule-NAME/copy-REPOSITORY:TAG/MEMBER` | the record of that member's last copy while other members were unreachable |
 //! | `rule-NAME/work-MEMBER` | a number that grows whenever that member of a swarm may have changed the target |
 //! | `tags-SCOPE/REPOSITORY:TAG` | a [`ReplicatedTag`] |
 
@@ -29,6 +30,7 @@ const PREFIX: &str = dockless_meta::RowKind::Replication.prefix();
 
 const UPLOAD: &str = "upload-";
 const SETTING: &str = "setting-";
+const COPY: &str = "copy-";
 const WORK: &str = "work-";
 
 /// How often a change is tried while others change the same rows.
@@ -152,14 +154,41 @@ impl Rows {
         }
     }
 
-    /// The tags that have a record or an intent, by repository.
+    fn copies_prefix(&self, inner: &str, tag: &Tag) -> String {
+        self.rule_key(&format!("{COPY}{inner}:{tag}/"))
+    }
+
+    /// The records that single members have stored for a tag, each with its key.
+    pub(super) fn copies(&self, inner: &str, tag: &Tag) -> Result<Vec<(String, ReplicatedTag)>, Error> {
+        let rows =
+            self.ledger.view()?.accounts(&self.copies_prefix(inner, tag), None, ACCOUNT_CHANGES_MAX)?;
+        Ok(rows
+            .into_iter()
+            .filter_map(|(key, text)| Some((key, serde_json::from_str(&text).ok()?)))
+            .collect())
+    }
+
+    /// See [`Rows::copies`].
+    pub(super) fn set_copy(
+        &self,
+        changes: &mut Changes,
+        inner: &str,
+        tag: &Tag,
+        member: &str,
+        record: &ReplicatedTag,
+    ) {
+        changes.insert(self.copies_prefix(inner, tag) + member, Some(json!(record).to_string()));
+    }
+
+    /// The tags that have any record or an intent, by repository.
     pub(super) fn recorded(&self) -> Result<BTreeMap<String, BTreeSet<Tag>>, Error> {
         let (view, mut all) = (self.ledger.view()?, BTreeMap::<_, BTreeSet<_>>::new());
-        for prefix in [self.tags_prefix(), self.rule_key(SETTING)] {
+        for prefix in [self.tags_prefix(), self.rule_key(SETTING), self.rule_key(COPY)] {
             let mut after = None::<String>;
             loop {
                 let mut page = view.accounts(&prefix, after.as_deref(), ACCOUNT_CHANGES_MAX)?;
-                for (inner, tag) in page.iter().filter_map(|(key, _)| key[prefix.len()..].split_once(':')) {
+                for (inner, rest) in page.iter().filter_map(|(key, _)| key[prefix.len()..].split_once(':')) {
+                    let tag = rest.split_once('/').map_or(rest, |(tag, _member)| tag);
                     all.entry(inner.to_owned()).or_default().extend(Tag::parse(tag));
                 }
                 let Some((last, _)) = page.pop() else { break };

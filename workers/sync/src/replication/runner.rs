@@ -21,7 +21,7 @@ use super::losses::Losses;
 use super::pass::{Done, Outcome, Pass, Task, is_attachment};
 use super::rows::{Changes, Rows};
 use super::schedule::{Run, Schedule};
-use super::stand_ins::{StandIns, count_work};
+use super::stand_ins::{StandIns, count_work, record_copy};
 use crate::copy::{IMAGES_AT_ONCE, Transfers};
 use crate::{ANNOUNCED_WITHIN, CHECK_EVERY, is_chosen};
 
@@ -77,11 +77,21 @@ struct State {
     comparison: Option<Comparison>,
     /// Whether the latest comparison has left nothing.
     is_following: bool,
-    /// Lists the deletions that wait for a confirmation.
+    /// The deletions that wait for a confirmation. A comparison does not see those that another pass has claimed.
+    unconfirmed: BTreeSet<Name>,
+    /// Lists them as a problem.
     reporter: Option<Reporter>,
 }
 
 impl State {
+    fn note_outcome(&mut self, name: Name, outcome: Outcome) {
+        if outcome == Outcome::Unconfirmed {
+            self.unconfirmed.insert(name);
+        } else {
+            self.unconfirmed.remove(&name);
+        }
+    }
+
     /// The task of a tag has transferred so many bytes, or has failed for a reason.
     fn end(&mut self, name: Name, result: Result<u64, Arc<str>>, due_since_ms: u64) {
         self.claimed.remove(&name);
@@ -357,8 +367,8 @@ impl Runner {
         let comparison = self.finish(&pass, tasks, Some(since_ms), on_all_begun).await;
         let finished_ms = self.runtime.clock.unix_ms();
         let is_idle = self.with_state(|state| {
-            if comparison.unconfirmed > 0 || state.unlisted.is_empty() {
-                let (name, count) = (&self.rule.name, comparison.unconfirmed);
+            if !state.unconfirmed.is_empty() || state.unlisted.is_empty() {
+                let (name, count) = (&self.rule.name, state.unconfirmed.len());
                 let problem = UNCONFIRMED
                     .with(format_args!("{count} deletions of the rule `{name}` wait for a confirmation"));
                 state
@@ -416,10 +426,14 @@ impl Runner {
                             self.rows.set_record(&mut changes, inner, &tag, done.record.as_ref());
                         }
                         self.rows.end_intent(&mut changes, inner, &tag);
+                        record_copy(self, &mut changes, inner, &tag, &done);
                         if matches!(done.outcome, Outcome::Copied | Outcome::Deleted) {
                             tracing::info!(rule = self.rule.name, repository = %route.to, %tag, outcome = ?done.outcome, bytes = done.bytes, "replicated a tag");
                         }
                         count(&mut counts, done.outcome, &route.to, &tag);
+                        self.with_state(|state| {
+                            state.note_outcome((route.from.clone(), tag.clone()), done.outcome)
+                        });
                         Ok(done.bytes)
                     }
                     Err(error) => {
