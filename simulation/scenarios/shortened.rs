@@ -1,13 +1,18 @@
 //! Shortened plans of seeds that have found a fault. The checks are those of every seed.
 
 use super::swarm;
-use crate::change::{Change, Upload};
-use crate::plan::{APP, Action, Fault, FrontKind, Logins, Plan, Setup, Step};
+use crate::change::{Change, Right, Upload};
+use crate::plan::{APP, Action, Fault, FrontKind, Line, Logins, Plan, Setup, Slip, Step};
 use crate::run::{carry_out, simulate};
+use crate::seeds::log_to_test;
 
 fn replay(seed: u64, setup: Setup, steps: Vec<Step>) {
     let plan = Plan { seed, setup, steps };
-    simulate(seed, async move |simulation| carry_out(simulation, &plan).await).unwrap();
+    let played = simulate(seed, async move |simulation| {
+        let _logging = log_to_test(simulation);
+        carry_out(simulation, &plan).await
+    });
+    played.unwrap();
 }
 
 fn push(tag: &'static str, image: usize, upload: Upload) -> Change {
@@ -94,7 +99,10 @@ fn a_rule_reports_deletions_that_it_holds_back_outside_a_comparison() {
         front: Some(FrontKind::Target),
         ..swarm(5, 3)
     };
-    replay(82_864, setup, steps);
+    // With the first seed, two comparisons overlap.
+    for seed in [29, 82_864] {
+        replay(seed, setup.clone(), steps.clone());
+    }
 }
 
 /// Member 1 has a full disk, and so lacks a layer of the image that it then prunes.
@@ -118,4 +126,212 @@ fn a_missing_layer_of_a_pruned_image_needs_no_replica() {
         ..swarm(3, 3)
     };
     replay(931_801, setup, steps);
+}
+
+/// Member 2 has met member 1 only half a second before.
+#[test]
+fn members_that_crash_just_after_a_join_find_each_other_after_a_rotation() {
+    let steps = vec![
+        Step(0, Action::Fault(Fault::PowerCut)),
+        Step(2, Action::Fault(Fault::Kill)),
+        Step(1, Action::Rotate),
+    ];
+    let setup = Setup { acknowledge: 2, has_immutable_tags: true, has_quota: true, ..swarm(3, 3) };
+    replay(990_604, setup, steps);
+}
+
+/// The clock ends up two minutes behind, and the member with the first push does not answer.
+#[test]
+fn a_corrected_push_stays_later_than_the_one_that_it_has_replaced() {
+    let steps = vec![
+        Step(
+            0,
+            Action::Change(Change::Push {
+                repository: "other/db",
+                tag: "v1",
+                image: 3,
+                upload: Upload::Whole,
+            }),
+        ),
+        Step(1, Action::Change(push("v2", 3, Upload::Whole))),
+        Step(1, Action::Heal),
+        Step(1, Action::Fault(Fault::Isolate)),
+        Step(0, Action::Fault(Fault::ClockAhead { seconds: 3_600 })),
+        Step(0, Action::Change(push("v2", 1, Upload::Chunks))),
+        Step(0, Action::Fault(Fault::ClockAhead { seconds: -120 })),
+        Step(1, Action::Change(Change::RemoveRepository("other/db"))),
+    ];
+    let setup =
+        Setup { logins: Logins::Always, has_retention: true, bytes_per_second: 100_000, ..swarm(2, 2) };
+    replay(992_258, setup, steps);
+}
+
+/// Member 1 has no replica, and has pulled only the manifest for the mirror.
+#[test]
+fn a_member_with_an_outdated_tag_stops_offering_its_collected_image() {
+    let steps = vec![
+        Step(0, Action::FaultAtFront(Fault::PowerCut)),
+        Step(1, Action::Wait { seconds: 40 }),
+        Step(0, Action::Collect),
+        Step(0, Action::Change(push("v1", 2, Upload::Chunks))),
+        Step(0, Action::PullAtFront(APP, "v1")),
+        Step(2, Action::Change(Change::Prune("other/db"))),
+        Step(0, Action::Rotate),
+        Step(2, Action::Collect),
+        Step(0, Action::Wait { seconds: 40 }),
+        Step(0, Action::Change(push("latest", 2, Upload::Chunks))),
+        Step(0, Action::PullAtFront(APP, "latest")),
+        Step(3, Action::Collect),
+        Step(2, Action::Change(Change::Prune(APP))),
+        Step(3, Action::Undo(Slip::Repository, Some(Fault::PowerCut))),
+        Step(0, Action::Change(push("v2", 1, Upload::Chunks))),
+        Step(2, Action::Change(Change::Prune(APP))),
+        Step(2, Action::Collect),
+        Step(4, Action::JoinWithImage(3)),
+    ];
+    let setup = Setup {
+        has_retention: true,
+        has_quota: true,
+        has_policy: true,
+        bytes_per_second: 100_000,
+        front: Some(FrontKind::Mirror),
+        ..swarm(4, 3)
+    };
+    replay(991_973, setup, steps);
+}
+
+/// The member that confirms the deletion has never had the tag.
+#[test]
+fn a_deletion_at_a_cache_can_be_undone_at_once_at_another_member() {
+    let steps = vec![
+        Step(2, Action::Change(Change::SetTag { repository: "other/db", tag: "latest", image: 0 })),
+        Step(2, Action::Change(Change::Right { right: Right::AsOwner, is_given: true })),
+        Step(1, Action::Change(Change::Right { right: Right::ByRule("bob"), is_given: false })),
+        Step(3, Action::Change(Change::RemoveRepository(APP))),
+        Step(1, Action::Heal),
+        Step(2, Action::Change(Change::Prune(APP))),
+        Step(1, Action::Restart),
+        Step(0, Action::Change(Change::DeleteManifest { repository: "other/db", image: 3, by_rest: false })),
+        Step(3, Action::Change(push("v1", 1, Upload::Whole))),
+        Step(3, Action::Change(Change::Prune("other/db"))),
+        Step(0, Action::Exclude),
+        Step(0, Action::Change(push("latest", 0, Upload::Whole))),
+        Step(
+            4,
+            Action::Change(Change::Push {
+                repository: "other/db",
+                tag: "v2",
+                image: 0,
+                upload: Upload::Chunks,
+            }),
+        ),
+        Step(0, Action::Rotate),
+        Step(2, Action::Restart),
+        Step(
+            3,
+            Action::Change(Change::Push {
+                repository: "other/db",
+                tag: "v1",
+                image: 3,
+                upload: Upload::Chunks,
+            }),
+        ),
+        Step(1, Action::Rotate),
+        Step(3, Action::Fault(Fault::Isolate)),
+        Step(3, Action::Change(push("v1", 1, Upload::Whole))),
+        Step(0, Action::Change(push("v1", 2, Upload::Whole))),
+        Step(1, Action::Change(push("latest", 0, Upload::Mount))),
+        Step(0, Action::Change(push("latest", 1, Upload::Whole))),
+        Step(
+            0,
+            Action::ReplaceDisks {
+                count: 3,
+                is_forgotten_first: true,
+                hindrance: Some(Fault::FullDisk { free: 307_200 }),
+            },
+        ),
+        Step(3, Action::Change(push("latest", 0, Upload::Whole))),
+        Step(2, Action::Wait { seconds: 5 }),
+        Step(
+            0,
+            Action::Change(Change::Push {
+                repository: "other/db",
+                tag: "v1",
+                image: 1,
+                upload: Upload::Chunks,
+            }),
+        ),
+        Step(0, Action::Undo(Slip::Tag, Some(Fault::Pause))),
+        Step(0, Action::Change(push("v1", 3, Upload::Chunks))),
+    ];
+    let setup = Setup {
+        has_cache: true,
+        has_retention_at_cache: true,
+        logins: Logins::Always,
+        has_immutable_tags: true,
+        has_quota: true,
+        bytes_per_second: 10_000_000,
+        ..swarm(4, 2)
+    };
+    replay(992_681, setup, steps);
+}
+
+/// Member 0 copies last, but its clock is behind, so the record of member 2 stays.
+#[test]
+fn a_rule_deletes_a_tag_that_two_members_have_copied_during_a_partition() {
+    let steps = vec![
+        Step(4, Action::Change(Change::AddToken)),
+        Step(2, Action::Fault(Fault::Isolate)),
+        Step(1, Action::Change(push("v2", 0, Upload::Chunks))),
+        Step(0, Action::DeployAcross(Line::JustBack, push("v2", 0, Upload::Chunks))),
+        Step(3, Action::Change(push("v1", 1, Upload::Whole))),
+        Step(1, Action::Change(push("v2", 2, Upload::Mount))),
+        Step(2, Action::ReplaceDisks { count: 1, is_forgotten_first: true, hindrance: None }),
+        Step(3, Action::Heal),
+        Step(0, Action::PushAtFront(push("v2", 0, Upload::Chunks))),
+        Step(2, Action::Restart),
+        Step(
+            1,
+            Action::Change(Change::Push {
+                repository: "team/builds",
+                tag: "latest",
+                image: 2,
+                upload: Upload::Mount,
+            }),
+        ),
+        Step(0, Action::Weeks),
+        Step(2, Action::Change(push("latest", 1, Upload::Whole))),
+        Step(1, Action::Fault(Fault::Pause)),
+        Step(1, Action::Change(push("v2", 1, Upload::Whole))),
+        Step(
+            3,
+            Action::Change(Change::Push {
+                repository: "team/builds",
+                tag: "v2",
+                image: 0,
+                upload: Upload::Chunks,
+            }),
+        ),
+        Step(0, Action::PullAtFront(APP, "latest")),
+        Step(2, Action::Fault(Fault::Isolate)),
+        Step(0, Action::Fault(Fault::ClockAhead { seconds: -120 })),
+        Step(2, Action::Together(push("v2", 0, Upload::Whole), 0, 2, Some(push("v2", 0, Upload::Whole)))),
+        Step(3, Action::Wait { seconds: 5 }),
+        Step(0, Action::Wait { seconds: 5 }),
+        Step(0, Action::Join),
+        Step(2, Action::List(APP)),
+        Step(0, Action::Change(push("latest", 3, Upload::Whole))),
+        Step(0, Action::Fault(Fault::Isolate)),
+        Step(2, Action::Change(Change::Prune(APP))),
+    ];
+    let setup = Setup {
+        has_cache: true,
+        has_retention_at_cache: true,
+        logins: Logins::Always,
+        has_retention: true,
+        bytes_per_second: 100_000,
+        front: Some(FrontKind::Target),
+        ..swarm(4, 2)
+    };
+    replay(990_323, setup, steps);
 }
