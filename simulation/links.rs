@@ -193,7 +193,10 @@ impl Node {
                 address: Some(hello.address),
                 stream,
             })),
-            Purpose::Successor => send(&mut stream, &report(None).unwrap()).await?,
+            Purpose::Successor => {
+                self.table.on_question_about_secret(node, from.ip());
+                send(&mut stream, &report(None).unwrap()).await?;
+            }
         }
         Ok(())
     }

@@ -335,3 +335,23 @@ fn a_rule_deletes_a_tag_that_two_members_have_copied_during_a_partition() {
     };
     replay(990_323, setup, steps);
 }
+
+/// The only other member in the backup is gone. Member 2 has joined later, but before the rotation.
+#[test]
+fn a_restored_member_that_knows_nobody_learns_a_new_secret() {
+    let steps = vec![
+        Step(0, Action::BackUp),
+        Step(2, Action::JoinWithImage(1)),
+        Step(1, Action::Rotate),
+        Step(1, Action::ReplaceDisks { count: 1, is_forgotten_first: true, hindrance: None }),
+        Step(0, Action::Restore),
+    ];
+    let setup = Setup {
+        logins: Logins::Always,
+        has_quota: true,
+        has_policy: true,
+        front: Some(FrontKind::Guest),
+        ..swarm(2, 2)
+    };
+    replay(1_001_559, setup, steps);
+}

@@ -4,7 +4,7 @@
 //! connection was closed, and *lost* if it cannot be reached. The bootstrap names are the configured host names or
 //! addresses at which a node looks for members.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -143,6 +143,7 @@ impl Discovery {
             addresses: Mutex::default(),
             announced: Mutex::default(),
             own_key_at: Mutex::default(),
+            unknown_askers: Mutex::default(),
             names_others: AtomicBool::new(!settings.bootstrap.is_empty()),
             bootstrap: Arc::default(),
             changed: watch::Sender::new(0),
@@ -339,6 +340,21 @@ impl Discovery {
         nodes.dedup();
         nodes.truncate(count);
         nodes
+    }
+
+    /// The unknown nodes that have asked about the current secret since the last call. They count this node as a member,
+    /// and may have a newer secret.
+    ///
+    /// A question does not tell on which port its sender listens, so the addresses have the ports of this node.
+    #[must_use]
+    pub fn take_unknown_askers(&self) -> Vec<Member> {
+        let askers = std::mem::take(&mut *self.shared.unknown_askers.lock());
+        let ports: BTreeSet<u16> = self.addresses().iter().map(SocketAddr::port).collect();
+        let as_member = |(node, from): (NodeId, IpAddr)| {
+            let addresses = ports.iter().map(|port| SocketAddr::new(from, *port)).collect();
+            Member { addresses, ..Member::new(node) }
+        };
+        askers.into_iter().map(as_member).collect()
     }
 
     /// Asks a member whether the swarm's secret was replaced. The question is about the newest secret that both nodes

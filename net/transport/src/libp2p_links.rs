@@ -71,8 +71,7 @@ impl Libp2pLinks {
             guests,
             former: former.clone(),
             note: settings.note.clone(),
-            bootstrap: shared.bootstrap.clone(),
-            congestion: shared.congestion.clone(),
+            shared: shared.clone(),
         };
         let http = HttpStreams { http, clock: clock.clone(), shared: shared.clone() };
         let behaviour =

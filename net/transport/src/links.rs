@@ -120,6 +120,11 @@ impl MemberTable {
         Ok(())
     }
 
+    /// Records that a node has asked whether the current secret was replaced.
+    pub fn on_question_about_secret(&self, node: NodeId, from: IpAddr) {
+        self.shared.on_question_about_secret(node, from);
+    }
+
     /// Records the round-trip time of a ping to a member.
     pub fn on_round_trip(&self, node: NodeId, took: std::time::Duration) {
         if let Some(member) = self.shared.members().get_mut(&node) {

@@ -3,7 +3,7 @@
 //! A *route* is the HTTP traffic with one member that runs inside libp2p connections, for example through a relay.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,6 +31,9 @@ const TRANSFER_BYTES_MIN: usize = 512;
 /// enough to detect a cloned machine.
 const OWN_KEY_ADDRESSES_MAX: usize = 16;
 
+/// The maximum number of unknown nodes that are remembered as having asked about the secret. One answer is enough.
+const UNKNOWN_ASKERS_MAX: usize = 4;
+
 /// The state that the task shares with its handles.
 pub(crate) struct Shared {
     pub(crate) members: Mutex<BTreeMap<NodeId, Member>>,
@@ -41,6 +44,8 @@ pub(crate) struct Shared {
     /// Other addresses at which a node with this node's own key answered. The value is true until the address has been
     /// checked for a cloned machine.
     pub(crate) own_key_at: Mutex<BTreeMap<SocketAddr, bool>>,
+    /// Nodes that have asked about the current secret and are not in `members`, each with the address it came from.
+    pub(crate) unknown_askers: Mutex<BTreeMap<NodeId, IpAddr>>,
     /// Whether the bootstrap names (the configured host names of members) may lead to any node other than this one.
     pub(crate) names_others: AtomicBool,
     pub(crate) bootstrap: Arc<BootstrapAddresses>,
@@ -136,6 +141,17 @@ impl Shared {
             known.pop_last();
         }
         known.insert(address, true);
+    }
+
+    /// Records that a node has proved that it has the current secret, and has asked whether that was replaced.
+    pub(crate) fn on_question_about_secret(&self, node: NodeId, from: IpAddr) {
+        if self.members().contains_key(&node) {
+            return;
+        }
+        let mut askers = self.unknown_askers.lock();
+        if askers.len() < UNKNOWN_ASKERS_MAX {
+            askers.insert(node, from);
+        }
     }
 
     /// Adds an address of this node.

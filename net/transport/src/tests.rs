@@ -194,3 +194,26 @@ async fn members_learn_a_new_secret_unless_excluded() {
         assert_eq!(connected(&old), 0);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_learns_a_new_secret_from_an_unknown_member_that_has_asked() {
+    let restored = settings(2, 7, &[]);
+    let former = Former {
+        secret: restored.secret.clone(),
+        members: vec![restored.key.id()],
+        excluded: Vec::new(),
+        successor: "the new token".to_owned(),
+    };
+    // Questions on loopback come from 127.0.0.1, and both nodes need the same port.
+    let listen = vec![SocketAddr::from(([127, 0, 0, 2], free_port()))];
+    let same_port = vec![SocketAddr::from(([127, 0, 0, 1], listen[0].port()))];
+    let known = crate::Member { addresses: listen.clone(), ..crate::Member::new(restored.key.id()) };
+    let (old, _) = start(&Settings { advertise: listen.clone(), listen, ..restored }).await;
+    let (new, _) = start(&Settings { former: vec![former], listen: same_port, ..settings(1, 8, &[]) }).await;
+
+    assert!(new.ask_about_secret(&known).await.is_some());
+    let askers = old.take_unknown_askers();
+    assert_eq!(Vec::from_iter(askers.iter().map(|asker| asker.node)), [new.id()]);
+    assert_eq!(old.ask_about_secret(&askers[0]).await.unwrap().successor, "the new token");
+    assert!(old.take_unknown_askers().is_empty());
+}

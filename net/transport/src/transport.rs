@@ -23,12 +23,11 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::compat::{FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
 
-use crate::bootstrap::BootstrapAddresses;
 use crate::certificate::{Certificates, HTTP_PROTOCOL, NOTE_PROTOCOL, node_behind};
-use crate::congestion::CongestionControl;
 use crate::guest::{GuestAcceptor, GuestStream};
 use crate::identity::peer_of;
 use crate::secret::{Former, SecretNote};
+use crate::shared::Shared;
 use crate::stream::IncomingStream;
 
 /// The time limit from the first packet to an established connection. Half of it is enough between continents.
@@ -72,8 +71,7 @@ pub(crate) struct Secure {
     /// Replaced secrets, with their certificates.
     pub(crate) former: Arc<Vec<(Certificates, Former)>>,
     pub(crate) note: SecretNote,
-    pub(crate) bootstrap: Arc<BootstrapAddresses>,
-    pub(crate) congestion: Arc<CongestionControl>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 /// The maximum number of unsent bytes that a socket queues in the kernel. With a lower limit, a fast link would
@@ -89,7 +87,7 @@ pub(crate) fn over_tcp(secure: Secure, circuits: relay::client::Transport) -> Bo
     let direct =
         tcp::tokio::Transport::new(tcp::Config::default().nodelay(true)).and_then(move |socket, point| {
             limit_waiting(&socket.0);
-            secure.congestion.choose(&socket.0);
+            secure.shared.congestion.choose(&socket.0);
             secure.upgrade(socket.0, point)
         });
     let relayed = circuits.and_then(move |socket, point| over_circuits.upgrade(socket.compat(), point));
@@ -122,7 +120,7 @@ impl Secure {
             let connector = TlsConnector::from(self.certificates.discovery);
             let connected = connector.connect(self.certificates.name, socket).await;
             if let Some(address) = socket_address(point.get_remote_address()) {
-                self.bootstrap.note_handshake(address, connected.as_ref().err());
+                self.shared.bootstrap.note_handshake(address, connected.as_ref().err());
             }
             let stream = connected?;
             let node = node_behind(stream.get_ref().1.peer_certificates()).ok_or_else(missing_node_id)?;
@@ -153,6 +151,9 @@ impl Secure {
         let (_, session) = stream.get_ref();
         let node = node_behind(session.peer_certificates()).ok_or_else(missing_node_id)?;
         if session.alpn_protocol() == Some(NOTE_PROTOCOL) {
+            if let Some(address) = socket_address(point.get_remote_address()) {
+                self.shared.on_question_about_secret(node, address.ip());
+            }
             return Err(answer_about_secret(stream, None, &self.note).await);
         }
         if session.alpn_protocol() == Some(HTTP_PROTOCOL) {

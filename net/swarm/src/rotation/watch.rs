@@ -118,7 +118,7 @@ impl SecretWatch {
         }
     }
 
-    /// Asks some lost members, and one that is connected.
+    /// Asks some lost members, one that is connected, and the unknown nodes that have asked this one.
     pub(crate) async fn ask(&self, round: usize) -> Option<News> {
         let discovery = &self.peers.discovery;
         let own = self.generation();
@@ -131,7 +131,10 @@ impl SecretWatch {
         let start = (round * ASKED_MAX).checked_rem(lost.len()).unwrap_or(0);
         lost.rotate_left(start);
         let connected_in_turn = round.checked_rem(connected.len()).map(|turn| &connected[turn]);
-        let asked = lost.iter().take(ASKED_MAX).chain(connected_in_turn);
+        // A node that was restored from a backup may know none of today's members. They know it, and ask it.
+        let mut unknown = discovery.take_unknown_askers();
+        unknown.retain(|asker| !own.excludes(&asker.node));
+        let asked = lost.iter().take(ASKED_MAX).chain(connected_in_turn).chain(&unknown);
         let mut asking: FuturesUnordered<_> =
             asked.map(|member| discovery.ask_about_secret(member)).collect();
         let mut reports = Vec::new();
