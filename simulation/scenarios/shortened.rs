@@ -355,3 +355,33 @@ fn a_restored_member_that_knows_nobody_learns_a_new_secret() {
     };
     replay(1_001_559, setup, steps);
 }
+
+/// The records of member 1 reach member 0 while that one, back from its pause, looks at the deleted tag.
+#[test]
+fn a_rule_deletes_a_tag_that_was_copied_and_deleted_while_its_member_was_paused() {
+    let steps = vec![
+        Step(0, Action::Change(push("latest", 1, Upload::Chunks))),
+        Step(1, Action::Exclude),
+        Step(1, Action::Change(push("latest", 2, Upload::Chunks))),
+        Step(0, Action::Fault(Fault::Pause)),
+        Step(
+            1,
+            Action::Change(Change::Push {
+                repository: "team/builds",
+                tag: "v1",
+                image: 1,
+                upload: Upload::Mount,
+            }),
+        ),
+        Step(1, Action::Change(Change::RemoveRepository(APP))),
+    ];
+    let setup = Setup {
+        acknowledge: 2,
+        logins: Logins::Always,
+        has_retention: true,
+        has_immutable_tags: true,
+        front: Some(FrontKind::Target),
+        ..swarm(2, 2)
+    };
+    replay(1_010_290, setup, steps);
+}

@@ -182,25 +182,7 @@ impl<'a> Pass<'a> {
         let inner = rule.images.inner(&route.from).unwrap_or_default();
         let record = self.runner.rows.record(inner, tag).map_err(failed)?;
         let Some(digest) = self.at_source(task).await? else {
-            // A registry that has lost a manifest answers 404 too.
-            if rule.direction != Direction::Push
-                && self.copier.source.is_listed(&route.from, tag).await? != Some(false)
-            {
-                return Err(SourceError::Damaged(
-                    "the source lists the tag, but lacks its manifest".to_owned(),
-                ));
-            }
-            let record = self.interrupted_copy(task, inner).await?.or(record);
-            let record = self.copy_of_stand_in(task, inner, record.as_ref()).await?.or(record);
-            if rule.direction == Direction::Push && rule.deletes && record.is_some() {
-                // This fails on a member that is cut off, for which the tag may be gone while the others have it.
-                let is_listed = self.copier.source.is_listed(&route.from, tag).await? == Some(true);
-                // Reading the list may have brought the tag from another member.
-                if is_listed && self.at_source(task).await?.is_some() {
-                    return Ok(None);
-                }
-            }
-            return self.pass_on_deletion(task, record).await.map(Some);
+            return self.follow_absence(task, inner, record).await;
         };
         let subject = if self.is_move() { self.copier.subject_of(route, tag).await? } else { None };
         let image = subject.clone().unwrap_or(digest.clone());
@@ -306,6 +288,41 @@ impl<'a> Pass<'a> {
         }
         let outcome = if copied.is_changed || !is_tagged { Outcome::Copied } else { Outcome::Equal };
         Ok(Some(Done { outcome, record: Some(new), bytes: copied.bytes }))
+    }
+
+    /// Like [`Pass::run`], for a tag that the source does not have.
+    async fn follow_absence(
+        &self,
+        task: &Task,
+        inner: &str,
+        record: Option<ReplicatedTag>,
+    ) -> Result<Option<Done>, SourceError> {
+        let (Task { route, tag, .. }, rule, rows) = (task, &self.runner.rule, &self.runner.rows);
+        // A registry that has lost a manifest answers 404 too.
+        if rule.direction != Direction::Push
+            && self.copier.source.is_listed(&route.from, tag).await? != Some(false)
+        {
+            return Err(SourceError::Damaged("the source lists the tag, but lacks its manifest".to_owned()));
+        }
+        let known = (record.clone(), rows.intent(inner, tag), rows.copies(inner, tag));
+        let record = self.interrupted_copy(task, inner).await?.or(record);
+        let record = self.copy_of_stand_in(task, inner, record.as_ref()).await?.or(record);
+        if rule.direction == Direction::Push && rule.deletes && record.is_some() {
+            // This fails on a member that is cut off, for which the tag may be gone while the others have it.
+            let is_listed = self.copier.source.is_listed(&route.from, tag).await? == Some(true);
+            // Reading the list may have brought the tag from another member.
+            if is_listed && self.at_source(task).await?.is_some() {
+                return Ok(None);
+            }
+        }
+        let done = self.pass_on_deletion(task, record).await?;
+        // Another member's records may have arrived meanwhile. They would be dropped without having been looked at.
+        let current =
+            (rows.record(inner, tag).map_err(failed)?, rows.intent(inner, tag), rows.copies(inner, tag));
+        if done.outcome != Outcome::Deleted && current != known {
+            return Ok(None);
+        }
+        Ok(Some(done))
     }
 
     /// The record of a copy that has reached the target, although the rule was interrupted before it stored that.
