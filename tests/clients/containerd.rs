@@ -10,10 +10,6 @@ fn pull(engine: &Containerd, sandbox: &Sandbox, image: &str) -> Tool {
     engine.ctr(sandbox).words("images pull --plain-http").arg(image)
 }
 
-fn run(engine: &Containerd, sandbox: &Sandbox, image: &str, name: &str) -> String {
-    engine.ctr(sandbox).words("run --rm").arg(image).arg(name).ok()
-}
-
 /// Imports a layout, pushes it, pulls it by tag and by digest into an emptied store, and runs it.
 fn round_trip(flavour: Flavour) {
     let (node, sandbox) = (Node::start(), Sandbox::new());
@@ -37,7 +33,7 @@ fn round_trip(flavour: Flavour) {
     for (name, image) in [("tag", image), ("digest", node.image(&format!("ctr/app@{}", stored.digest)))] {
         engine.empty(&sandbox);
         node.sends(stored.total(), || pull(&engine, &sandbox, &image).ok());
-        assert_eq!(run(&engine, &sandbox, &image, name).trim(), GREETING, "{image}");
+        assert_eq!(engine.run(&sandbox, &image, name).trim(), GREETING, "{image}");
     }
 }
 
@@ -60,7 +56,7 @@ fn an_image_with_docker_media_types_is_pulled_and_run() {
     node.push("ctr/docker", "v1", &layout, &stored);
     let image = node.image("ctr/docker:v1");
     node.sends(stored.total(), || pull(&engine, &sandbox, &image).ok());
-    assert_eq!(run(&engine, &sandbox, &image, "docker").trim(), GREETING);
+    assert_eq!(engine.run(&sandbox, &image, "docker").trim(), GREETING);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::inside::layout::GREETING;
 use crate::inside::tool::{Tool, contains_all};
-use crate::inside::{Containerd, Daemon, Dockerd, Flavour, Layout, Node, Sandbox, Stored};
+use crate::inside::{Containerd, Daemon, Dockerd, Flavour, Layout, Node, Sandbox, Stored, ctr};
 
 /// A node with the runnable image `plain/app:1`, and a sandbox with keys.
 struct Site {
@@ -197,8 +197,8 @@ fn containerd_runs_what_was_encrypted_and_its_images_are_decrypted() {
     site.dockless("encrypt plain/app:1 ours:1 --recipient jwe:rsa.pub").ok();
     ctr("images pull --plain-http", "ours:1").fails();
     ctr("images pull --plain-http --key rsa.key", "ours:1").ok();
-    let run = format!("run --rm --key rsa.key --fifo-dir {}", site.sandbox.path("fifos").display());
-    assert_eq!(ctr(&run, "ours:1").arg("decrypted").ok().trim(), GREETING);
+    ctr(&format!("{} --key rsa.key", ctr::run_words(&site.sandbox)), "ours:1").arg("decrypted").ok();
+    assert_eq!(ctr::take_output(&site.sandbox).trim(), GREETING);
     ctr("images decrypt --key rsa.key", "ours:1").arg(site.node.image("a:1")).ok();
     ctr("images push --plain-http", "a:1").ok();
     site.assert_plain("a");

@@ -1,5 +1,6 @@
 //! Shared by the client tests: nodes, sandboxes, images, daemons and programs.
 
+pub(crate) mod ctr;
 pub(crate) mod daemon;
 pub(crate) mod engines;
 pub(crate) mod ethernet;

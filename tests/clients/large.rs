@@ -45,7 +45,7 @@ fn an_image_of_a_gigabyte_is_pushed_and_pulled_by_all_clients() {
 
     let engine = Containerd::start(&sandbox);
     node.sends(stored.total(), || engine.ctr(&sandbox).words("images pull --plain-http").arg(&image).ok());
-    assert_eq!(engine.ctr(&sandbox).words("run --rm").arg(&image).arg("large").ok().trim(), GREETING);
+    assert_eq!(engine.run(&sandbox, &image, "large").trim(), GREETING);
     engine.empty(&sandbox);
     drop(engine);
 

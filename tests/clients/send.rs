@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::guides::{Machine, block, fill};
 use crate::inside::layout::GREETING;
 use crate::inside::tool::{Tool, contains_all};
-use crate::inside::{Containerd, Dockerd, Flavour, Layout, Node, Sandbox};
+use crate::inside::{Containerd, Dockerd, Flavour, Layout, Node, Sandbox, ctr};
 
 const GUIDE: &str = "docs/guides/send.md";
 
@@ -105,11 +105,15 @@ impl Server {
     /// The output of a command in a container of an image.
     #[track_caller]
     fn run(&self, image: &str, command: &str) -> String {
-        let run = match self.engine {
-            "containerd" => format!("ctr run --rm --fifo-dir $PWD/fifos docker.io/library/{image} sent"),
-            engine => format!("{engine} run --rm --pull never --network none {image}"),
+        let output = if self.engine == "containerd" {
+            let run = ctr::run_words(&self.sandbox);
+            self.shell(&format!("ctr {run} docker.io/library/{image} sent {command}")).ok();
+            ctr::take_output(&self.sandbox)
+        } else {
+            self.shell(&format!("{} run --rm --pull never --network none {image} {command}", self.engine))
+                .ok()
         };
-        self.shell(&format!("{run} {command}")).ok().trim().to_owned()
+        output.trim().to_owned()
     }
 
     /// Adds the arguments that send to this machine.

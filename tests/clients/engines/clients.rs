@@ -45,7 +45,7 @@ fn other_clients_pull_images_of_docker() {
         containerd.empty(&sandbox);
         let pull = containerd.ctr(&sandbox).words("images pull --plain-http").arg(image);
         node.sends(shown.total(), || pull.ok());
-        assert_eq!(containerd.ctr(&sandbox).words("run --rm").arg(image).arg(name).ok().trim(), GREETING);
+        assert_eq!(containerd.run(&sandbox, image, name).trim(), GREETING);
         contains_all(&containerd.ctr(&sandbox).words("images ls").ok(), &[shown.digest.as_str()]);
     }
 

@@ -39,7 +39,7 @@ fn images_and_indexes_of_containerd_are_served_unchanged() {
     let image = node.image("team/app:multi");
     let pull = other.ctr(&there).words("images pull --plain-http --all-platforms").arg(&image);
     node.sends(index.total(), || pull.ok());
-    assert_eq!(other.ctr(&there).words("run --rm").arg(&image).arg("pulled").ok().trim(), GREETING);
+    assert_eq!(other.run(&there, &image, "pulled").trim(), GREETING);
     let copied = Layout::new(there.path("copied"));
     let copy = there.tool("skopeo").words("copy --preserve-digests --src-tls-verify=false");
     let copy = copy.arg(format!("docker://{}", node.image("team/app:v1"))).arg(copied.name("v1"));
@@ -111,8 +111,7 @@ fn keeps_what_it_was_given(sandbox: &Sandbox) {
     for (tag, stored) in [("1", &second), ("multi", &index), ("again", &index)] {
         other.holds("team/app", tag, &layout, stored);
     }
-    let run = engine.ctr(sandbox).words("run --rm --fifo-dir").arg(sandbox.path("fifos"));
-    let output = run.words("docker.io/team/app:multi loaded").ok();
+    let output = engine.run(sandbox, "docker.io/team/app:multi", "loaded");
     assert_eq!(output.trim(), GREETING, "the image is unpacked on its first use");
 
     // If the namespace of Kubernetes has images, new repositories are loaded into it.

@@ -4,6 +4,7 @@ use std::fs;
 
 use super::sample::push;
 use super::{Machine, block, commands, fill};
+use crate::inside::ctr;
 use crate::inside::layout::GREETING;
 use crate::inside::tool::contains_all;
 
@@ -40,8 +41,9 @@ fn exclusive_ctr_runs_an_image_whose_layers_it_has_not_pulled() {
     let check = machine.shell(&block(page, "Check it")).ok();
     contains_all(&check, &["containerd pulls through the snapshotter"]);
     let platform = format!("linux/{}", dockless_oci::Platform::own_architecture());
-    let printed = machine.run(&fill(&block(page, "Run a container"), &[("linux/amd64", &platform)]));
-    contains_all(&printed, &[GREETING]);
+    let run = ctr::run_words(&machine.sandbox);
+    machine.run(&fill(&block(page, "Run a container"), &[("linux/amd64", &platform), ("run --rm", &run)]));
+    contains_all(&ctr::take_output(&machine.sandbox), &[GREETING]);
     let content = machine.run("ctr content ls --quiet");
     let pulled = image.children.iter().filter(|blob| content.contains(blob.digest.as_str()));
     assert!(

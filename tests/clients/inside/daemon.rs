@@ -294,6 +294,12 @@ impl Containerd {
         sandbox.tool("ctr").arg("--address").arg(&self.socket)
     }
 
+    /// Runs a container of an image, and returns what it has printed.
+    #[track_caller]
+    pub(crate) fn run(&self, sandbox: &Sandbox, image: &str, name: &str) -> String {
+        super::ctr::run(self.ctr(sandbox), sandbox, &[image, name])
+    }
+
     /// The address for `CONTAINERD_ADDRESS`.
     pub(crate) fn address(&self) -> &Path {
         &self.socket

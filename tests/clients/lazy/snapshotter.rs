@@ -6,9 +6,9 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use super::*;
-use crate::inside::Daemon;
 use crate::inside::engines::{programs, search_path};
 use crate::inside::sandbox::tools;
+use crate::inside::{Daemon, ctr};
 
 fn trixie(program: &str) -> PathBuf {
     tools().join("trixie/usr").join(program)
@@ -68,6 +68,13 @@ impl<'a> Engine<'a> {
         self.ctr(&format!("images pull --local=false {platform} --snapshotter {snapshotter} {image}")).ok();
     }
 
+    /// What a shell command prints in a container of the image.
+    #[track_caller]
+    fn run(&self, snapshotter: &str, image: &str, command: &str) -> String {
+        let arguments = ["--snapshotter", snapshotter, image, "test", "/bin/sh", "-c", command];
+        ctr::run(self.client("ctr"), self.sandbox, &arguments)
+    }
+
     /// Mounts the files that a new container of the image gets.
     fn root(&self, snapshotter: &str, image: &str) -> PathBuf {
         let mut paths = (0..).map(|number| self.sandbox.path(&format!("root{number}")));
@@ -107,14 +114,7 @@ fn ctr_starts_an_image_without_pulling_its_layers() {
     let node = Node::with(&mirror_of(&origin, "30s"));
     let (mut running, engine) = (snapshotter(&node, &sandbox), Engine::start(&sandbox, &node, "containerd"));
     let pull = |name: &str| engine.pull("dockless", &node.image(name));
-    let run = |name: &str, command: &str| {
-        engine
-            .ctr("run --rm --snapshotter dockless")
-            .arg(node.image(name))
-            .arg("test")
-            .args(["/bin/sh", "-c", command])
-            .ok()
-    };
+    let run = |name: &str, command: &str| engine.run("dockless", &node.image(name), command);
     pull("lan.test/app:1");
     assert_eq!(
         run("lan.test/app:1", "echo written >/new; cat /greeting /new"),
@@ -312,15 +312,9 @@ fn soci_snapshotter_starts_an_image_from_the_soci_view() {
         .arg(index().as_str().unwrap())
         .arg(&name)
         .ok();
-    assert_eq!(
-        engine.ctr("run --rm --snapshotter soci").arg(&name).words("test /bin/cat /greeting").ok(),
-        GREETING
-    );
+    assert_eq!(engine.run("soci", &name, "cat /greeting"), GREETING);
     let sent = node.counter("dockless_http_sent_bytes_total") - before;
     assert!(sent < LARGE_BYTES as u64, "{sent} bytes were sent");
     let expected = dockless_oci::Digest::sha256(&random_bytes(2, LARGE_BYTES));
-    contains_all(
-        &engine.ctr("run --rm --snapshotter soci").arg(&name).words("test /bin/sha256sum /b").ok(),
-        &[expected.hex()],
-    );
+    contains_all(&engine.run("soci", &name, "sha256sum /b"), &[expected.hex()]);
 }
