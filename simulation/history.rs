@@ -267,11 +267,6 @@ impl History {
         open.any(|write| write.value == value && !write.is_acknowledged)
     }
 
-    /// Whether any request has left open if its change took effect.
-    pub(crate) fn has_undecided(&self) -> bool {
-        self.registers.values().flat_map(Register::open).any(|write| !write.is_acknowledged)
-    }
-
     /// Whether a manifest must stay, with or without a tag, so that a deployment may be pinned to it.
     pub(crate) fn is_pinned(&self, name: Name) -> bool {
         let is_certain = |register| self.allowed(name, register) == [Seen::Present].into();

@@ -39,9 +39,6 @@ const SKIPPED_AFTER_MS: std::ops::Range<u128> = 450..550;
 /// A cluster has a new leader this long after such an acknowledgement.
 const ELECTED_WITHIN: Duration = Duration::from_secs(1);
 
-/// A change that a cluster has not confirmed may still take effect this long after the faults have ended.
-const UNDECIDED_FOR_SECONDS: u64 = 10;
-
 /// Less than the 30 days after which an absent member must be forgotten.
 const WEEKS_MS: i64 = 21 * 24 * 3_600_000;
 
@@ -474,10 +471,6 @@ impl Run {
     /// Ends all faults. Then all members must come to one state that the model allows.
     pub(crate) async fn heal(&mut self) -> Checked {
         self.group.heal().await?;
-        // A leader that was cut off commits the entries in its log only when it has connected to a follower again.
-        if self.group.setup.kind == Kind::Cluster && self.history.has_undecided() {
-            self.wait(UNDECIDED_FOR_SECONDS).await;
-        }
         self.recovered_at = self.group.world.clock.monotonic();
         let census = Census::take(&self.group, &self.users.images, &self.scope);
         let expected = match &self.single {

@@ -2,7 +2,7 @@
 
 use super::swarm;
 use crate::change::{Change, Right, Upload};
-use crate::plan::{APP, Action, Fault, FrontKind, Line, Logins, Plan, Setup, Slip, Step};
+use crate::plan::{APP, Action, Fault, FrontKind, Kind, Line, Logins, Plan, Setup, Slip, Step};
 use crate::run::{carry_out, simulate};
 use crate::seeds::log_to_test;
 
@@ -384,4 +384,26 @@ fn a_rule_deletes_a_tag_that_was_copied_and_deleted_while_its_member_was_paused(
         ..swarm(2, 2)
     };
     replay(1_010_290, setup, steps);
+}
+
+/// The leader has the change in its log, and its heartbeats reach the others a second before its entries.
+#[test]
+fn a_cluster_has_not_caught_up_while_its_leader_holds_a_refused_change() {
+    let steps = vec![
+        Step(2, Action::Fault(Fault::Isolate)),
+        Step(1, Action::Fault(Fault::Isolate)),
+        Step(0, Action::Change(Change::Right { right: Right::ByRule("bob"), is_given: false })),
+        Step(2, Action::Wait { seconds: 40 }),
+        Step(0, Action::Wait { seconds: 40 }),
+        Step(1, Action::Heal),
+    ];
+    let setup = Setup {
+        kind: Kind::Cluster,
+        logins: Logins::Always,
+        has_quota: true,
+        bytes_per_second: 10_000_000,
+        front: Some(FrontKind::Agent),
+        ..swarm(3, 3)
+    };
+    replay(990_101, setup, steps);
 }

@@ -801,6 +801,7 @@ impl Cluster {
             let leader = member.leader().map(|leader| leader.node_id);
             let volumes_applied = member.volumes.applied();
             let running = member.statuses_of(&members).await;
+            let needed = applied.max(member.delayed_entry(&running).await.unwrap_or(0));
             let describe = |(id, node): (&u64, &Node)| {
                 let seen = running.get(id);
                 let role = if !members.is_voter(*id) {
@@ -820,7 +821,7 @@ impl Cluster {
                     // Report at least 1 for a node that is behind, because it cannot count the blobs of log entries
                     // that it lacks.
                     missing_blobs: seen.map(|seen| {
-                        let is_behind = seen.applied < applied || seen.volumes_applied < volumes_applied;
+                        let is_behind = seen.applied < needed || seen.volumes_applied < volumes_applied;
                         if is_behind { seen.missing.max(1) } else { seen.missing }
                     }),
                     following: Some(seen.is_some_and(|seen| seen.writable)),

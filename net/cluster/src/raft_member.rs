@@ -77,6 +77,9 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// How long a leader that hands over waits for its successor to take over.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
+/// How long the status waits for a change that is being committed, so that a busy cluster does not look behind.
+const COMMITTED_WITHIN: Duration = Duration::from_millis(500);
+
 /// The content of this node, once its registry has started.
 pub(crate) struct Content {
     pub(crate) registry: InternalRegistry,
@@ -434,6 +437,17 @@ impl RaftMember {
         let looking: Vec<_> = members.nodes.values().map(|node| self.status_of(node).boxed()).collect();
         let answers = members.nodes.keys().zip(join_all(looking).await);
         answers.filter_map(|(id, seen)| Some((*id, seen?))).collect()
+    }
+
+    /// The last entry in the leader's log, if it is slow to take effect. After a partition, the leader's heartbeats
+    /// get through seconds before its entries do, and a change that was answered with 503 may be among them.
+    pub(crate) async fn delayed_entry(&self, statuses: &BTreeMap<u64, Seen>) -> Option<u64> {
+        let leader = statuses.values().find(|seen| seen.leads)?;
+        let last = leader.last?.index;
+        if leader.applied >= last || self.wait_until(COMMITTED_WITHIN, || self.applied() >= last).await {
+            return None;
+        }
+        Some(last)
     }
 
     /// Makes changes durable in the tables, and cuts the log when it takes much memory.
