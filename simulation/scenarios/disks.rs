@@ -183,3 +183,59 @@ fn a_member_that_is_lost_during_a_push_is_removed_without_force() {
         scene.pull(0, "v2", PLATFORM).await;
     });
 }
+
+/// Seed 1042569. `path` replaces a list of users with the body that `with` makes, and `shown_at` shows the list. The
+/// member with the hung disk learns of Bob's removal only after it has taken a request that repeats his name.
+fn expect_removal_to_stay(path: &'static str, shown_at: &'static str, with: fn(&[&str]) -> Value) {
+    play(swarm(2, 2), "", async move |scene| {
+        scene.apply(0, "access.accounts = true").await;
+        scene.admin(0, "POST", "users", json!({ "name": "root", "administrator": true })).await;
+        scene.admin(0, "POST", "organisations", json!({ "name": "acme", "owner": "root" })).await;
+        for name in ["bob", "carol", "dave"] {
+            scene.admin(0, "POST", "users", json!({ "name": name })).await;
+            let membership = format!("organisations/acme/members/{name}");
+            scene.admin(0, "POST", &membership, json!({ "role": "member" })).await;
+        }
+        scene.admin(0, "POST", path, with(&["bob", "carol", "dave"])).await;
+        scene.wait(5).await;
+        let mentions =
+            async |name: &str| scene.agreed(&[0, 1], shown_at).await.to_string().matches(name).count();
+        let (of_bob, of_carol) = (mentions("bob").await, mentions("carol").await);
+
+        let hung = scene.group.host(1);
+        scene.group.inflict(1, Fault::HungDisk);
+        scene.admin(0, "POST", path, with(&["carol", "dave"])).await;
+        let repair = async {
+            scene.wait(5).await;
+            hung.repair_disk();
+        };
+        let (response, ()) = tokio::join!(hung.admin("POST", path, with(&["bob", "dave"])), repair);
+        scene.wait(5).await;
+        assert!(mentions("bob").await < of_bob, "Bob is back after {}", shown(&response));
+
+        // The request is either merged with the removal, or refused and can be repeated.
+        if response.status != 200 {
+            response.expect(409);
+            assert_eq!(mentions("carol").await, of_carol);
+            scene.admin(1, "POST", path, with(&["dave"])).await;
+        }
+        assert!(mentions("carol").await < of_carol);
+    });
+}
+
+#[test]
+fn settings_that_have_waited_for_a_disk_do_not_undo_a_removal() {
+    expect_removal_to_stay("settings", "settings", |users| {
+        let rule = format!("users = {}\nrepositories = ['vault/**']\nactions = ['pull']", json!(users));
+        json!({ "text": format!("access.accounts = true\n[[access.rules]]\n{rule}") })
+    });
+}
+
+#[test]
+fn a_team_that_has_waited_for_a_disk_does_not_undo_a_removal() {
+    expect_removal_to_stay(
+        "organisations/acme/teams/web",
+        "organisations",
+        |users| json!({ "members": users }),
+    );
+}

@@ -95,6 +95,9 @@ pub enum AccountError {
     /// The name is taken.
     #[error("{0}")]
     Exists(String),
+    /// The request would overwrite a change that came in while it waited.
+    #[error("{0}")]
+    Conflict(String),
     /// There is no such account.
     #[error("{0}")]
     Unknown(String),
@@ -637,10 +640,20 @@ impl Accounts {
                     )));
                 }
             }
+            let at_arrival = OnceLock::new();
             self.change_organisation(caller, organisation, |organisation| {
-                organisation.groups.remove(name);
+                let stored_groups = organisation.groups.remove(name).unwrap_or_default();
                 match &team {
                     Some((team, groups)) => {
+                        // A second attempt must not bring back a member whose removal the sender cannot have seen.
+                        let stored = organisation.teams.get(name).map(|team| (team.clone(), stored_groups));
+                        let has_changed = *at_arrival.get_or_init(|| stored.clone()) != stored;
+                        if has_changed && stored != Some((team.clone(), groups.clone())) {
+                            return Err(AccountError::Conflict(format!(
+                                "another change of the team {name} came first, so this one was not applied: read the \
+                                 team again, and repeat it"
+                            )));
+                        }
                         if !groups.is_empty() {
                             organisation.groups.insert(name.to_owned(), groups.clone());
                         }

@@ -239,7 +239,7 @@ impl Effect {
 }
 
 /// The change of one setting, or of one entry of a list.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "SettingChange")]
 pub struct Change {
     /// The key, such as `tags.immutable`.

@@ -167,7 +167,9 @@ impl From<AccountError> for ApiError {
         let (status, code) = match error {
             AccountError::Denied(_) => (StatusCode::FORBIDDEN, ErrorCode::Denied),
             AccountError::Invalid(_) => (StatusCode::BAD_REQUEST, ErrorCode::Unsupported),
-            AccountError::Exists(_) => (StatusCode::CONFLICT, ErrorCode::Unsupported),
+            AccountError::Exists(_) | AccountError::Conflict(_) => {
+                (StatusCode::CONFLICT, ErrorCode::Unsupported)
+            }
             AccountError::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::Unsupported),
             AccountError::Unavailable(reason) => {
                 tracing::error!(%reason, "cannot change the accounts");

@@ -91,6 +91,26 @@ fn outcome(live: &LiveSettings, edit: &SettingsEdit, rows: &Rows) -> Result<Outc
     })
 }
 
+/// Refuses `changes` that the edit would not have made to the rows at its arrival. They would overwrite a change that
+/// came first, such as the removal of a permission, which the sender cannot have seen here.
+fn check_intended(
+    live: &LiveSettings,
+    edit: &SettingsEdit,
+    at_arrival: &Rows,
+    changes: &[Change],
+) -> Result<(), SettingsRefusal> {
+    let intended = match outcome(live, edit, at_arrival) {
+        Ok(Outcome { document, .. }) => at_arrival.document().changes_to(&document),
+        Err(_) => Vec::new(),
+    };
+    match changes.iter().find(|change| !intended.contains(change)) {
+        Some(Change { key, .. }) => Err(SettingsRefusal::Conflict(format!(
+            "another change of `{key}` came first, so this one was not applied: read the settings again, and repeat it"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Changes the settings in the ledger.
 pub(super) async fn apply(
     live: Arc<LiveSettings>,
@@ -101,6 +121,7 @@ pub(super) async fn apply(
             "this node is an agent, which has only its configuration file; change the registry with `--host`";
         return Err(SettingsRefusal::Conflict(why.to_owned()));
     }
+    let at_arrival = live.rows()?;
     // A test of connections may take long.
     let _alone = if request.dry_run || request.test { None } else { Some(live.changing.lock().await) };
     let mut pauses = PAUSES;
@@ -116,6 +137,9 @@ pub(super) async fn apply(
         let (stored, Outcome { document, confirmed, undoes, addresses }) =
             (rows.document(), outcome(&live, &request.edit, &rows)?);
         let mut changes = stored.changes_to(&document);
+        if version != at_arrival.version() {
+            check_intended(&live, &request.edit, &at_arrival, &changes)?;
+        }
         let confirmation = |key: &&str| Change {
             key: (*key).to_owned(),
             kind: ChangeKind::Confirmed,

@@ -1,5 +1,6 @@
 //! Accounts: who may do what with them, and who is let in.
 
+mod concurrent;
 mod derived;
 mod identities;
 mod unreadable;
