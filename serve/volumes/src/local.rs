@@ -37,6 +37,8 @@ pub(crate) const CONNECTION_PREFIX: &str = "volume/";
 const RELEASE_PATIENCE: Duration = Duration::from_secs(3);
 /// The polling interval for that.
 const RELEASE_POLL: Duration = Duration::from_millis(20);
+/// The pause before a busy directory is unmounted again.
+const BUSY_RETRY: Duration = Duration::from_millis(100);
 /// How long a change waits for an earlier one before it asks whether there is a quorum.
 const QUEUE_BEFORE_PROBE: Duration = Duration::from_millis(50);
 /// How long it waits with a quorum: less than docker waits for a mount.
@@ -238,19 +240,31 @@ impl Local {
         let mut users = self.users();
         for user in self.users().into_iter().filter(matches) {
             if let Some(target) = user.directory().filter(|target| self.is_bound(&table, target)) {
-                let flags = if lazily { "-cl" } else { "-c" };
-                match self.host.programs.run("umount", &[&flags, &target]).await {
-                    Err(Error::Failed(message)) if message.contains("busy") => {
-                        let node = format!("this host, by a process with a file in {}", target.display());
-                        return Err(Error::Held { name: self.name.clone(), node });
-                    }
-                    other => other?,
-                };
+                self.unbind(target, lazily).await?;
             }
             users.remove(&user);
             self.set_users(users.clone()).await?;
         }
         if users.is_empty() { self.put_away().await } else { Ok(()) }
+    }
+
+    /// Unmounts the directory of a user. Even a lookup of its path, as by a concurrent request, makes it busy for a
+    /// moment, so a busy directory is tried again.
+    async fn unbind(&self, target: &Path, lazily: bool) -> Result<(), Error> {
+        let clock = &self.host.runtime.clock;
+        let flags = if lazily { "-cl" } else { "-c" };
+        let until = clock.monotonic() + RELEASE_PATIENCE;
+        loop {
+            match self.host.programs.run("umount", &[&flags, &target]).await {
+                Err(Error::Failed(message)) if message.contains("busy") => {}
+                other => return other.map(drop),
+            }
+            if clock.monotonic() >= until {
+                let node = format!("this host, by a process with a file in {}", target.display());
+                return Err(Error::Held { name: self.name.clone(), node });
+            }
+            clock.sleep(BUSY_RETRY).await;
+        }
     }
 
     async fn set_users(&self, users: BTreeSet<User>) -> Result<(), Error> {

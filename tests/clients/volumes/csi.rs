@@ -54,7 +54,12 @@ fn a_volume_is_created_published_and_deleted_with_repeated_calls() {
         &call(&host, "csi.v1.Controller/DeleteVolume", std::slice::from_ref(&id)),
         &["grpc-status: 9"],
     );
-    succeeds("csi.v1.Node/NodeUnpublishVolume", &[id.clone(), field(2, path)]);
+    // A file that stays open prevents the unmount, and one that is closed a moment later does not.
+    let (open, at_target) = (fs::File::open(target.join("file")).unwrap(), [id.clone(), field(2, path)]);
+    contains_all(&call(&host, "csi.v1.Node/NodeUnpublishVolume", &at_target), &["grpc-status: 9"]);
+    let mut holder = std::process::Command::new("sleep").arg("0.3").stdin(open).spawn().unwrap();
+    succeeds("csi.v1.Node/NodeUnpublishVolume", &at_target);
+    holder.wait().unwrap();
     assert!(!target.exists());
 
     assert_eq!(fs::read_to_string(host.mount("claim", "again").join("file")).unwrap(), "kept");
