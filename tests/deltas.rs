@@ -85,8 +85,9 @@ impl Link {
             {
                 bytes[at..at + other.len()].copy_from_slice(other);
             }
-            to.write_all(bytes).await?;
+            // Count first, because the pull may end as soon as these bytes are written.
             self.sent.fetch_add(length, Ordering::Relaxed);
+            to.write_all(bytes).await?;
             if self.is_slow.load(Ordering::Relaxed) {
                 clock.sleep(Duration::from_secs_f64(length as f64 / SLOW_RATE as f64)).await;
             }
