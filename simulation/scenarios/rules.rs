@@ -181,3 +181,30 @@ fn a_member_without_a_quorum_does_not_confirm_that_a_user_is_unlinked_already() 
         change(2, Change::Unlink).await.expect(503);
     });
 }
+
+/// Both requests arrive before either is stored. Each keeps the rule that the other one removes.
+#[test]
+fn of_two_concurrent_applies_that_conflict_one_is_refused_and_can_be_repeated() {
+    for (setup, other) in [(swarm(1, 1), 0), (Setup::plain(Kind::Cluster, 3, 3), 1)] {
+        play(setup, "", async move |scene| {
+            let rules = [("first/**", 1), ("second/**", 2)];
+            scene.apply(0, &retention(&rules)).await;
+            scene.agreed(&[0, other], "settings").await;
+            let keep_only = async |at: usize, kept: usize| {
+                let body = json!({ "text": retention(&rules[kept..=kept]) });
+                scene.group.host(at).admin("POST", "settings", body).await.status
+            };
+            let stored = async || {
+                let settings = scene.agreed(&[0, other], "settings").await.to_string();
+                rules.map(|(pattern, _)| settings.contains(pattern))
+            };
+            let statuses: [u16; 2] = tokio::join!(keep_only(0, 0), keep_only(other, 1)).into();
+            assert!(statuses == [200, 409] || statuses == [409, 200], "{statuses:?}");
+            assert_eq!(stored().await, statuses.map(|status| status == 200));
+
+            let refused = usize::from(statuses[1] == 409);
+            assert_eq!(keep_only(other, refused).await, 200);
+            assert_eq!(stored().await, statuses.map(|status| status == 409));
+        });
+    }
+}
