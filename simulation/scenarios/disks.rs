@@ -104,6 +104,86 @@ fn another_member_takes_the_replica_of_a_holder_whose_disk_hangs() {
     });
 }
 
+/// With `acknowledge: 2`, announcements are ignored, so only the answers of the members reveal the new image.
+#[test]
+fn a_member_with_a_full_disk_serves_the_newest_image_of_a_tag() {
+    let with_cache = Setup { has_cache: true, ..swarm(3, 2) };
+    for setup in [swarm(3, 3), Setup { acknowledge: 2, ..swarm(3, 3) }, with_cache] {
+        play(setup, "", async |scene| {
+            let full = 2;
+            scene.push(0, APP, "v1", IMAGE).await;
+            scene.group.settle().await.unwrap();
+            scene.pull(full, "v1", IMAGE).await;
+            scene.group.inflict(full, Fault::FullDisk { free: 0 });
+            for (tag, image) in [("v1", PLATFORM), ("new", PLATFORM), ("v1", IMAGE), ("v1", PLATFORM)] {
+                scene.push(0, APP, tag, image).await;
+                scene.pull(full, tag, image).await;
+                let response = scene.get(full, &format!("/v2/{APP}/manifests/{tag}")).await;
+                assert_eq!(response.header("warning"), None);
+            }
+            let list = scene.get(full, &format!("/v2/{APP}/tags/list")).await.expect(503);
+            assert!(shown(&list).contains("disk of the registry is full"), "{}", shown(&list));
+            let deletion = Change::DeleteTag { repository: APP, tag: "new", by_rest: false };
+            scene.users.change(scene.group.host(full), deletion).await.expect(503);
+            scene.users.change(scene.group.host(0), deletion).await.expect(202);
+            scene.get(full, &format!("/v2/{APP}/manifests/new")).await.expect(404);
+
+            scene.group.host(full).repair_disk();
+            scene.push(0, APP, "v1", IMAGE).await;
+            scene.pull(full, "v1", IMAGE).await;
+            scene.expect_lists(full, &[(format!("/v2/{APP}/tags/list"), "[\"v1\"]".to_owned())], None).await;
+        });
+    }
+}
+
+#[test]
+fn a_member_with_a_full_disk_does_not_go_back_to_the_old_image_when_the_others_fail() {
+    play(swarm(2, 2), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.settle().await.unwrap();
+        scene.group.inflict(1, Fault::FullDisk { free: 0 });
+        scene.push(0, APP, "v1", PLATFORM).await;
+        scene.pull(1, "v1", PLATFORM).await;
+        scene.group.inflict(0, Fault::Kill);
+        scene.wait(60).await;
+        let refusal = scene.get(1, &format!("/v2/{APP}/manifests/v1")).await.expect(503);
+        assert!(shown(&refusal).contains("is only on"), "{}", shown(&refusal));
+    });
+}
+
+#[test]
+fn a_member_with_a_full_disk_lists_referrers_and_deletes_a_repository_with_unrecorded_tags() {
+    play(swarm(3, 3), "", async |scene| {
+        let lists = scene.push_listed(0).await;
+        scene.group.inflict(2, Fault::FullDisk { free: 0 });
+        scene.push(0, APP, "new", PLATFORM).await;
+        scene.expect_lists(2, &lists[2..3], None).await;
+        scene.users.change(scene.group.host(2), Change::RemoveRepository(APP)).await.expect(200);
+        for tag in ["v1", "new"] {
+            scene.get(0, &format!("/v2/{APP}/manifests/{tag}")).await.expect(404);
+        }
+    });
+}
+
+#[test]
+fn deleting_the_old_image_at_a_member_with_a_full_disk_keeps_the_tag_that_has_moved() {
+    play(swarm(3, 3), "", async |scene| {
+        scene.push(0, APP, "v1", IMAGE).await;
+        scene.group.settle().await.unwrap();
+        scene.group.inflict(2, Fault::FullDisk { free: 0 });
+        scene.push(0, APP, "v1", PLATFORM).await;
+        let deletion = Change::DeleteManifest { repository: APP, image: IMAGE, by_rest: false };
+        scene.users.change(scene.group.host(2), deletion).await.expect(503);
+        scene.pull(2, "v1", PLATFORM).await;
+        scene.group.host(2).repair_disk();
+        scene.wait(5).await;
+        scene.users.change(scene.group.host(2), deletion).await.expect(202);
+        for member in 0..3 {
+            scene.pull(member, "v1", PLATFORM).await;
+        }
+    });
+}
+
 #[test]
 fn a_cluster_on_full_disks_frees_space_and_resumes_without_restarts() {
     play(cluster(), "", async |scene| {

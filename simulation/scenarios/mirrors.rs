@@ -6,7 +6,10 @@ use dockless_runtime::simulation::Random;
 use dockless_testkit::{Content, ImageBuilder};
 use futures_util::future::{join, join_all};
 
-use super::{APP, Change, Fault, Group, IMAGE, Observer, Seen, Upload, Users, metric, play_with_seed, swarm};
+use super::{
+    APP, Change, Fault, Group, IMAGE, Observer, PLATFORM, Seen, Upload, Users, metric, play, play_with_seed,
+    swarm,
+};
 use crate::host::Host;
 
 const MEMBERS: usize = 4;
@@ -26,6 +29,50 @@ async fn start_upstream(group: &Group, seed: u64) -> (Host, Users) {
 
 async fn pull(users: &Users, host: &Host) {
     assert_eq!(Observer { users, host }.pull(&format!("up.lan/{APP}"), "v1").await, Ok(Seen::Image(IMAGE)));
+}
+
+#[test]
+fn a_mirror_with_a_full_disk_follows_a_tag_and_stores_it_once_there_is_room() {
+    let configuration = "[[upstream]]\naddress = 'up.lan=http://10.0.0.60:5000'\nfresh_for = '1s'\n";
+    for members in [1, 2] {
+        play(swarm(members, members), configuration, async |scene| {
+            let (upstream, users) = start_upstream(&scene.group, 1).await;
+            let mirror = Observer { users: &users, host: scene.group.host(0) };
+            let copy = format!("up.lan/{APP}");
+            pull(&users, mirror.host).await;
+            for (tag, image) in [("v1", PLATFORM), ("v1", IMAGE), ("new", IMAGE), ("v1", PLATFORM)] {
+                let push = Change::Push { repository: APP, tag, image, upload: Upload::Whole };
+                users.change(&upstream, push).await.expect(201);
+                scene.wait(2).await;
+                // Fill the disk again each time, because the mirror evicts its copies.
+                scene.group.inflict(0, Fault::FullDisk { free: 0 });
+                assert_eq!(mirror.pull(&copy, tag).await, Ok(Seen::Image(image)), "{tag}");
+                assert_eq!(
+                    scene.get(0, &format!("/v2/{copy}/manifests/{tag}")).await.header("warning"),
+                    None
+                );
+            }
+
+            mirror.host.repair_disk();
+            scene.wait(5).await;
+            assert_eq!(mirror.pull(&copy, "v1").await, Ok(Seen::Image(PLATFORM)));
+            scene.wait(5).await;
+            upstream.stop().await.unwrap();
+            scene.wait(5).await;
+            assert_eq!(mirror.pull(&copy, "v1").await, Ok(Seen::Image(PLATFORM)));
+        });
+    }
+}
+
+#[test]
+fn a_mirror_with_a_full_disk_prefers_a_pushed_image_to_the_upstream_one() {
+    let configuration = "[[upstream]]\naddress = 'docker.io=http://10.0.0.60:5000'\n";
+    play(swarm(2, 2), configuration, async |scene| {
+        let _upstream = start_upstream(&scene.group, 1).await;
+        scene.group.inflict(1, Fault::FullDisk { free: 0 });
+        scene.push(0, APP, "v1", PLATFORM).await;
+        scene.pull(1, "v1", PLATFORM).await;
+    });
 }
 
 /// The later pulls arrive when the manifest has been downloaded, but is not on a disk yet.

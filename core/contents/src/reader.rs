@@ -191,7 +191,7 @@ impl Reader {
     ) -> Result<Vec<Holder>, Error> {
         let mut holders: Vec<Holder> = Vec::new();
         if let Some(tag) = signatures::cosign_tag(image) {
-            let tagged = self.local.view()?.tag(repository, &tag)?;
+            let tagged = self.local.unrecorded.latest_target(&self.local.view()?, repository, &tag)?;
             if let Some(digest) = tagged {
                 holders.push((digest, Some(tag)));
             }

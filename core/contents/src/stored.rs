@@ -12,8 +12,9 @@ use std::sync::Arc;
 use dockless_fetch::Fetcher;
 use dockless_local::gc::eviction::Evictor;
 use dockless_local::{Error, LocalStorage, ScrubStatus, Scrubber};
+use dockless_meta::NameChange;
 use dockless_meta::view::View;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
 use crate::stored::name_cache::NameCache;
@@ -46,6 +47,27 @@ impl Stored {
     /// A snapshot of this node's ledger (its metadata database), without access checks.
     pub fn view(&self) -> Result<View, Error> {
         self.local.view()
+    }
+
+    /// The latest change of a tag or digest that this node knows, even if the ledger could not record it.
+    pub fn latest_change(
+        &self,
+        repository: &RepositoryName,
+        name: &Reference,
+    ) -> Result<Option<NameChange>, Error> {
+        Ok(self.local.unrecorded.latest_change(&self.view()?, repository, name)?)
+    }
+
+    /// The manifest of a tag after [`Stored::latest_change`].
+    pub fn latest_target(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, Error> {
+        Ok(self.local.unrecorded.latest_target(&self.view()?, repository, tag)?)
+    }
+
+    /// Whether a tag points to a manifest, even if the ledger could not record the tag.
+    pub fn is_tagged(&self, repository: &RepositoryName, manifest: &Digest) -> Result<bool, Error> {
+        let view = self.view()?;
+        Ok(!view.tags_of(repository, manifest, 1)?.is_empty()
+            || self.local.unrecorded.any_target(&view, repository, |target| target == manifest))
     }
 
     /// The last time that any open upload on this node received bytes, in milliseconds since 1970; `None` without open

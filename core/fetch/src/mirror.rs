@@ -19,6 +19,7 @@ use crate::fetcher::Fetcher;
 use crate::lookup::{LookupKey, SharedLookups, TransferError, look_up};
 use crate::source::{RequestContext, Source, SourceError};
 use crate::sources::health::Availability;
+use crate::successors::Handover;
 
 /// How long a failure is remembered. A pull asks for a tag two or three times and should wait only once.
 const FAILURE_HOLDS: Duration = Duration::from_secs(2);
@@ -315,28 +316,37 @@ impl Mirror {
             return Ok(if self.begin_handover(handover) { Outcome::Moving } else { Outcome::Unanswered });
         }
         let _changing = self.fetcher.local.lock_repository(repository).await;
-        self.set_mirrored(repository, tag, digest).await?;
-        Ok(Outcome::Current)
+        self.set_mirrored(repository, tag, digest).await
     }
 
-    /// Stores a tag and ends its handover. The caller has locked the repository.
-    pub(crate) async fn set_mirrored(
+    /// Stores a tag and ends its handover. On a full disk, clients get the image as a successor instead. The caller has
+    /// locked the repository.
+    async fn set_mirrored(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
         digest: Digest,
-    ) -> Result<(), Error> {
-        if self.fetcher.local.view()?.tag(repository, tag)?.as_ref() != Some(&digest) {
-            let repository = repository.clone();
-            let tag = tag.clone();
+    ) -> Result<Outcome, Error> {
+        let previous = self.fetcher.local.view()?.tag(repository, tag)?;
+        if previous.as_ref() != Some(&digest) {
             // The tag is never immutable here, because only the upstream registry decides whether its tags move.
-            self.fetcher
-                .local
-                .submit(Command::SetTag { repository, tag, digest, immutable: false })
-                .await??;
+            let command = Command::SetTag {
+                repository: repository.clone(),
+                tag: tag.clone(),
+                digest: digest.clone(),
+                immutable: false,
+            };
+            match self.fetcher.local.submit(command).await {
+                Err(Error::DiskFull) => {
+                    let handover = Handover::new(repository, tag, previous, digest, Vec::new());
+                    self.fetcher.successors.insert(Arc::new(handover));
+                    return Ok(Outcome::Moving);
+                }
+                submitted => drop(submitted??),
+            }
         }
         self.fetcher.successors.remove(repository, tag);
-        Ok(())
+        Ok(Outcome::Current)
     }
 
     /// Deletes the copy of a tag that no longer exists upstream.

@@ -17,7 +17,7 @@ const DOWNLOADS_MAX: usize = 2;
 
 /// The unfinished handovers.
 pub(crate) struct Successors {
-    pub(crate) handovers: Lru<(RepositoryName, Tag), Arc<Handover>>,
+    handovers: Lru<(RepositoryName, Tag), Arc<Handover>>,
     pub(crate) downloads: Semaphore,
 }
 
@@ -25,10 +25,10 @@ pub(crate) struct Successors {
 pub(crate) struct Handover {
     pub(crate) repository: RepositoryName,
     pub(crate) tag: Tag,
-    /// The manifest that the stored tag still points to.
-    pub(crate) previous: Digest,
+    /// The manifest that the stored tag still points to; `None` if the tag is not stored.
+    pub(crate) previous: Option<Digest>,
     pub(crate) successor: Digest,
-    /// The images of the successor that must become complete.
+    /// The images of the successor that must become complete. Empty if the handover only waits for room on the disk.
     pub(crate) images: Vec<Digest>,
     /// Whether the latest request to the upstream registry confirmed the successor.
     pub(crate) is_confirmed: AtomicBool,
@@ -39,6 +39,26 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
+    /// A first attempt, with a successor that the upstream registry has just confirmed.
+    pub(crate) fn new(
+        repository: &RepositoryName,
+        tag: &Tag,
+        previous: Option<Digest>,
+        successor: Digest,
+        images: Vec<Digest>,
+    ) -> Self {
+        Self {
+            repository: repository.clone(),
+            tag: tag.clone(),
+            previous,
+            successor,
+            images,
+            is_confirmed: AtomicBool::new(true),
+            is_retry: false,
+            failed_at: OnceLock::new(),
+        }
+    }
+
     /// Whether clients get the successor. After a failed download, they get the previous image until the successor is
     /// complete.
     pub(crate) fn is_offered(&self) -> bool {
@@ -55,6 +75,11 @@ impl Default for Successors {
 impl Successors {
     pub(crate) fn find(&self, repository: &RepositoryName, tag: &Tag) -> Option<Arc<Handover>> {
         self.handovers.get(&(repository.clone(), tag.clone()))
+    }
+
+    /// Replaces the handover of a tag.
+    pub(crate) fn insert(&self, handover: Arc<Handover>) {
+        self.handovers.insert((handover.repository.clone(), handover.tag.clone()), handover);
     }
 
     /// Serves the previous image until the upstream registry confirms the successor again.

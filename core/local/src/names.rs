@@ -165,6 +165,9 @@ pub enum NamesError {
         "the tags of this repository are still arriving from another member: try again, or see `dockless status`"
     )]
     ListIncomplete,
+    /// Other members have answered, but their changes could not be written to the ledger.
+    #[error("this node cannot record the changes of other members, because {0}")]
+    Unrecorded(Error),
     /// The registry of this node failed.
     #[error(transparent)]
     Registry(#[from] Error),

@@ -12,6 +12,7 @@ pub(crate) mod interrupted;
 pub(crate) mod open_uploads;
 mod pushed;
 mod read;
+pub(crate) mod unrecorded;
 pub(crate) mod write;
 
 use std::collections::HashSet;
@@ -41,6 +42,7 @@ use crate::statistics::{Statistics, TotalsCollector};
 use crate::storage::index_demand::IndexDemand;
 use crate::storage::index_duties::IndexDuties;
 use crate::storage::open_uploads::OpenUploads;
+use crate::storage::unrecorded::UnrecordedTags;
 
 /// The number of locks for repositories with immutable tags: enough that concurrent pushes rarely share one.
 const REPOSITORY_LOCKS: usize = 64;
@@ -111,6 +113,7 @@ pub struct LocalStorage {
     pub statistics: Statistics,
     /// The users who made recent changes, as long as the ledger has not recorded them.
     pub unsaved_authors: Unsaved,
+    pub unrecorded: UnrecordedTags,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
     /// Locked for reading while a tag is set to a stored manifest, and for writing while retention removes tags.
@@ -160,6 +163,7 @@ impl LocalStorage {
             settings,
             statistics,
             unsaved_authors: Unsaved::default(),
+            unrecorded: UnrecordedTags::default(),
             file_locks: (0..FILE_LOCKS).map(|_| RwLock::default()).collect(),
             repository_locks: (0..REPOSITORY_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
             expiry: RwLock::default(),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use dockless_contents::{Contents, PullCounts};
 use dockless_fetch::{Fetcher, RequestContext, Swept};
 use dockless_local::gc::GarbageCollector;
-use dockless_local::{Actor, Content, Error, Fetch, LocalStorage, scan};
+use dockless_local::{Actor, Content, Error, Fetch, LocalStorage, NamesError, scan};
 use dockless_meta::command::{Command, TagCondition};
 use dockless_meta::view::View;
 use dockless_meta::{Member, NameChange, Stamp};
@@ -127,30 +127,39 @@ impl Deleter {
             self.local.writable()?;
             // Fetch the latest changes first, because other nodes may have set tags that point to the manifest.
             self.fetcher.names.refresh_list(repository).await?;
-            let _announced = self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
-            let tags = self.local.view()?.tags_of(repository, digest, NAMED_TAGS_MAX)?;
-            let command = Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
-            if self.local.settings().has_immutable(repository) {
-                Box::pin(self.fetch_immutable_images(repository)).await?;
-                let name = repository.clone();
-                let digest = digest.clone();
-                let is_mirrored = self.fetcher.sources.is_mirrored(repository);
-                let check = move |local: &LocalStorage, view: &View| {
-                    if local.has_immutable_tag(view, &name, &digest, is_mirrored)? {
-                        return Err(Error::TagImmutable);
-                    }
-                    Ok(())
-                };
-                self.local.submit_checked("manifest delete", repository.clone(), command, check).await?;
-            } else {
-                self.local.submit(command).await??;
+            if self.local.unrecorded.moves_tag_from(&self.local.view()?, repository, digest) {
+                // The ledger would delete that tag with the manifest, and the deletion would win against the move.
+                return Err(NamesError::Unrecorded(Error::DiskFull).into());
             }
-            // Record the deleted tags for the audit event.
-            Actor::note_deleted(&tags);
-            self.local.statistics.delete(Content::Manifest);
-            self.fetcher.names.deleted(repository).await;
-            self.gc.note_deleted(repository, digest)
+            self.delete_with_tags(repository, digest).await
         })
+    }
+
+    /// Deletes a manifest with the tags that it has in the ledger. The caller has refreshed the tags.
+    async fn delete_with_tags(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        let _announced = self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
+        let tags = self.local.view()?.tags_of(repository, digest, NAMED_TAGS_MAX)?;
+        let command = Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
+        if self.local.settings().has_immutable(repository) {
+            Box::pin(self.fetch_immutable_images(repository)).await?;
+            let name = repository.clone();
+            let digest = digest.clone();
+            let is_mirrored = self.fetcher.sources.is_mirrored(repository);
+            let check = move |local: &LocalStorage, view: &View| {
+                if local.has_immutable_tag(view, &name, &digest, is_mirrored)? {
+                    return Err(Error::TagImmutable);
+                }
+                Ok(())
+            };
+            self.local.submit_checked("manifest delete", repository.clone(), command, check).await?;
+        } else {
+            self.local.submit(command).await??;
+        }
+        // Record the deleted tags for the audit event.
+        Actor::note_deleted(&tags);
+        self.local.statistics.delete(Content::Manifest);
+        self.fetcher.names.deleted(repository).await;
+        self.gc.note_deleted(repository, digest)
     }
 
     /// The images of the immutable tags that this node knows. A mirrored repository has no immutable tags.

@@ -19,11 +19,10 @@ const TAGS_MAX: usize = 100;
 /// Whether content must exist, because a tag points to it or an image has it as a layer. An entry of an index does not
 /// count, because an index may lack platforms.
 pub fn must_exist(registry: &Registry, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-    let view = registry.stored().view()?;
-    if !view.tags_of(repository, digest, 1)?.is_empty() {
+    if registry.stored().is_tagged(repository, digest)? {
         return Ok(true);
     }
-    is_layer(&view, repository, digest)
+    is_layer(&registry.stored().view()?, repository, digest)
 }
 
 /// Whether an image has a blob as a layer or as its configuration.

@@ -61,7 +61,7 @@ impl Builds {
     ) -> Result<LatestBuild, Error> {
         let name = Reference::Tag(tag.clone());
         // A pushed tag takes precedence over the engines of members, even if the tag has been deleted since.
-        let is_pushed = self.peers.registry.stored().view()?.change(repository, &name)?.is_some();
+        let is_pushed = self.peers.registry.stored().latest_change(repository, &name)?.is_some();
         if is_pushed || self.peers.is_only_member() || self.peers.sharing.settings.is_agent {
             return Ok(LatestBuild::None);
         }

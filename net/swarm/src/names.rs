@@ -38,7 +38,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::{Claim, Findings, Leasing, Purpose};
-use dockless_peers::{ChangesQuery, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions};
+use dockless_peers::{ChangesQuery, Gap, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions};
 use dockless_registry::{Error, Freshness, ListOf, NamesError};
 use dockless_runtime::Lru;
 use dockless_runtime::UnixTime;
@@ -66,8 +66,8 @@ struct NameLookup {
     found: Findings,
     /// Members that have more names than they have sent.
     unfinished: Vec<Member>,
-    /// Why the members' changes were not merged, and the time of the newest change in milliseconds since 1970.
-    unmerged: Option<(Error, u64)>,
+    /// The time of the newest change that the members have sent, in milliseconds since 1970.
+    newest_ms: Option<u64>,
 }
 
 impl NameLookup {
@@ -145,7 +145,9 @@ impl NameResolver {
             // them.
             let needs_all = self.peers.sharing.settings.copies == 1;
             let failed = if needs_all { answers.found.silent.clone() } else { BTreeSet::new() };
-            if let Some(gap) = self.gap_in(repository, &answers, &failed) {
+            // After a failed merge, even a replica's list is known to be outdated.
+            let unrecorded = answers.coverage.merge_error.clone().map(NamesError::Unrecorded).map(Gap::Doubt);
+            if let Some(gap) = unrecorded.or_else(|| self.gap_in(repository, &answers, &failed)) {
                 self.peers.note_gap(ListOf::Tags(repository.clone()), gap);
                 return answers.freshness;
             }
@@ -177,7 +179,7 @@ impl NameResolver {
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
         let announcement = OwnAnnouncement::new(self.clone(), repository, names, answers.found.answered);
         self.peers.check_clock(&answers.clocks)?;
-        match answers.unmerged {
+        match answers.coverage.merge_error.zip(answers.newest_ms) {
             // Fail, because the new change would get an earlier timestamp than the unmerged change that it must
             // replace.
             Some((error, newest_ms)) if newest_ms >= self.peers.runtime.clock.unix_ms() => Err(error.into()),
@@ -263,12 +265,15 @@ impl NameResolver {
         if let Some(newest) = newest {
             self.locator.has_content(newest.node, repository);
         }
+        let of_tags = outcome.changes.iter().filter(|change| matches!(change.name, Reference::Tag(_)));
+        let newest_of_tags = of_tags.map(|change| change.stamp).max();
         if purpose == Purpose::Change && found.is_hot {
             self.locator.note_leases(repository, begun);
         }
 
         // Merge the changes. `Ok(true)` means that all of them were merged.
-        let mut unmerged = None;
+        let mut merge_error = None;
+        let mut is_recorded = true;
         match (self.peers.merge(repository, outcome.changes).await, names) {
             (Ok(true), None) => {
                 for (member, position) in &outcome.positions {
@@ -279,10 +284,18 @@ impl NameResolver {
                 self.leases.extend(repository, name, begun, found);
             }
             (Ok(_), _) => {}
+            // A read of one tag needs only its latest change, which is in memory now.
+            (Err(error), Some([tag @ Reference::Tag(_)]))
+                if purpose == Purpose::Read && self.latest_stamp(repository, tag) >= newest_of_tags =>
+            {
+                tracing::debug!(%repository, %tag, %error, "recording a change of a tag failed; serving the tag from memory");
+                is_recorded = false;
+            }
             (Err(error), _) => {
                 tracing::warn!(%repository, %error, "merging changes of tags from other members failed; the local tags may be outdated");
                 found.silent.append(&mut found.answered);
-                unmerged = newest.map(|newest| (error, newest.time_ms));
+                merge_error = Some(error);
+                is_recorded = false;
             }
         }
 
@@ -295,6 +308,7 @@ impl NameResolver {
                 || found.replica_holders_away >= self.peers.sharing.settings.copies,
             // The size of the swarm matters only if too few members answered, in which case there is no horizon.
             swarm_size: if found.horizon.is_some() { 0 } else { outcome.swarm_size },
+            merge_error,
         };
         if purpose == Purpose::Read && !found.is_passed_on {
             self.note_coverage(repository, names, &coverage);
@@ -302,7 +316,7 @@ impl NameResolver {
         let is_current = self.is_answered(&coverage) || self.peers.is_only_member();
         let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
         // `is_passed_on` means that the result rests on another member's lease.
-        let is_reusable = found.writers.is_empty() && !found.is_passed_on;
+        let is_reusable = is_recorded && found.writers.is_empty() && !found.is_passed_on;
         NameLookup {
             freshness,
             clocks: outcome.clocks,
@@ -310,7 +324,7 @@ impl NameResolver {
             coverage,
             found: outcome.found,
             unfinished: outcome.unfinished,
-            unmerged,
+            newest_ms: newest.map(|newest| newest.time_ms),
         }
     }
 

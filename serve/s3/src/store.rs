@@ -168,7 +168,8 @@ impl ObjectStore {
         loop {
             // Another node of a swarm may have a newer one; if none answers, what is here counts.
             let _ = self.registry.resolver().refresh(&context.repository, &reference).await;
-            let target = self.view()?.tag(&context.repository, tag).map_err(of_ledger)?;
+            let target =
+                self.registry.stored().latest_target(&context.repository, tag).map_err(of_registry)?;
             if target.is_none() || target == before {
                 self.registry
                     .resolver()

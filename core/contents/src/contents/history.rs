@@ -108,18 +108,20 @@ impl Contents {
         Box::pin(async move {
             let name = Reference::Tag(tag.clone());
             let freshness = self.fetcher.names.refresh(repository, Some(std::slice::from_ref(&name))).await;
+            let unrecorded = &self.local.unrecorded;
             let mut view = self.local.view()?;
             // Confirm that no unreachable member may have the tag. Skip that if the ledger is up to date and records
             // the deletion of the tag.
-            if view.tag(repository, tag)?.is_none()
-                && (freshness != Freshness::Current || view.change(repository, &name)?.is_none())
+            if unrecorded.latest_target(&view, repository, tag)?.is_none()
+                && (freshness != Freshness::Current
+                    || unrecorded.latest_change(&view, repository, &name)?.is_none())
             {
                 drop(view);
                 self.fetcher.confirm_absent(repository, Some(&name)).await?;
                 // The confirmation may have asked the members again, and received the tag.
                 view = self.local.view()?;
             }
-            let Some(digest) = view.tag(repository, tag)? else { return Ok(None) };
+            let Some(digest) = unrecorded.latest_target(&view, repository, tag)? else { return Ok(None) };
             let since_ms = view.tagged_since(repository, tag, &digest)?;
             Ok(Some(TaggedImage::new(digest, since_ms, None)))
         })
@@ -157,7 +159,9 @@ impl Contents {
             let is_known = || -> Result<bool, Error> {
                 let view = self.local.view()?;
                 let digest = match reference {
-                    Reference::Tag(tag) => return Ok(view.tag(repository, tag)?.is_some()),
+                    Reference::Tag(tag) => {
+                        return Ok(self.local.unrecorded.latest_target(&view, repository, tag)?.is_some());
+                    }
                     Reference::Digest(digest) => digest,
                 };
                 // Outside a swarm, every stored manifest was pushed. Only members of a swarm cache pulled copies in

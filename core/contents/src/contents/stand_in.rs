@@ -103,7 +103,7 @@ impl Contents {
                 search.await?
             }
             // The push was only announced, so on this node the tag still points to the previous image.
-            None => self.local.view()?.tag(repository, tag)?,
+            None => self.local.unrecorded.latest_target(&self.local.view()?, repository, tag)?,
         };
         let repository = repository.clone();
         let tag = tag.clone();

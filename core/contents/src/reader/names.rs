@@ -78,7 +78,7 @@ impl Reader {
     fn was_pushed_to(&self, repository: &RepositoryName) -> Result<bool, Error> {
         let view = self.local.view()?;
         let usage = view.usage(repository)?;
-        if usage.tags > 0 {
+        if usage.tags > 0 || self.local.unrecorded.any_target(&view, repository, |_| true) {
             return Ok(true);
         }
         if usage.manifests == 0 {

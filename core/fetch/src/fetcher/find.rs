@@ -79,7 +79,11 @@ impl Fetcher {
         // If the tag is known here, ask for its digest. A tag that another node set can point to a manifest that only
         // other nodes have.
         let known = match reference {
-            Reference::Tag(tag) => self.local.view()?.tag(&context.repository, tag)?.map(Reference::Digest),
+            Reference::Tag(tag) => {
+                let target =
+                    self.local.unrecorded.latest_target(&self.local.view()?, &context.repository, tag)?;
+                target.map(Reference::Digest)
+            }
             Reference::Digest(_) => None,
         };
         let won = self.manifest(context, known.as_ref().unwrap_or(reference)).await?;

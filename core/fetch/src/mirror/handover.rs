@@ -5,8 +5,8 @@
 //! is downloaded for the platforms that were complete before. During the download, clients already get the successor,
 //! as long as the upstream registry keeps working.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dockless_local::Error;
@@ -67,24 +67,17 @@ impl Mirror {
         if images.is_empty() {
             return Ok(None);
         }
-        Ok(Some(Handover {
-            repository: repository.clone(),
-            tag: tag.clone(),
-            previous,
-            successor: successor.clone(),
-            images,
-            is_confirmed: AtomicBool::new(true),
-            is_retry: false,
-            failed_at: OnceLock::new(),
-        }))
+        Ok(Some(Handover::new(repository, tag, Some(previous), successor.clone(), images)))
     }
 
     /// Downloads a successor in the background, unless the download is already running or has just failed. Returns
     /// whether clients get the successor in the meantime.
     pub(super) fn begin_handover(self: &Arc<Self>, mut handover: Handover) -> bool {
         let successors = &self.fetcher.successors;
+        let is_same_download =
+            |earlier: &Arc<Handover>| earlier.successor == handover.successor && !earlier.images.is_empty();
         let earlier = successors.find(&handover.repository, &handover.tag);
-        if let Some(earlier) = earlier.filter(|earlier| earlier.successor == handover.successor) {
+        if let Some(earlier) = earlier.filter(is_same_download) {
             let now = self.fetcher.local.runtime.clock.monotonic();
             if earlier.failed_at.get().is_none_or(|at| now < *at + RETRY_AFTER) {
                 earlier.is_confirmed.store(true, Ordering::Relaxed);
@@ -95,7 +88,7 @@ impl Mirror {
         let this = self.clone();
         let is_offered = handover.is_offered();
         let handover = Arc::new(handover);
-        successors.handovers.insert((handover.repository.clone(), handover.tag.clone()), handover.clone());
+        successors.insert(handover.clone());
         self.fetcher.local.runtime.spawn("successor of a tag", async move {
             if let Err(error) = this.hand_over(&handover).await {
                 let Handover { repository, tag, failed_at, .. } = &*handover;
@@ -129,11 +122,11 @@ impl Mirror {
             return Ok(());
         }
         // Meanwhile the tag may have been deleted, or moved by another node of a cluster.
-        if self.fetcher.local.view()?.tag(repository, tag)?.as_ref() != Some(previous) {
+        if self.fetcher.local.view()?.tag(repository, tag)? != *previous {
             successors.remove(repository, tag);
             return Ok(());
         }
-        self.set_mirrored(repository, tag, successor.clone()).await
+        self.set_mirrored(repository, tag, successor.clone()).await.map(drop)
     }
 
     /// Parses a stored manifest as an index. The result is empty if the manifest is missing or is not an index.

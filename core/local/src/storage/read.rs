@@ -26,7 +26,7 @@ impl LocalStorage {
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<ManifestHead, Error> {
-        find(&self.view()?, repository, reference)
+        self.find(&self.view()?, repository, reference)
     }
 
     /// A stored manifest, verified.
@@ -36,7 +36,7 @@ impl LocalStorage {
         reference: &Reference,
     ) -> Result<(Manifest, Origin), Error> {
         let view = self.view()?;
-        let head = find(&view, repository, reference)?;
+        let head = self.find(&view, repository, reference)?;
         let cached = self.cache.get(&head.digest);
         self.statistics.lookup(cached.is_some());
         let (bytes, origin) = match cached {
@@ -48,6 +48,23 @@ impl LocalStorage {
             None => (self.load_manifest(&view, repository, &head.digest).await?, Origin::Store),
         };
         Ok((Manifest { digest: head.digest, media_type: head.media_type, bytes }, origin))
+    }
+
+    /// Finds a manifest. Uses one view, so that tag and manifest are consistent.
+    fn find(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<ManifestHead, Error> {
+        let digest = match reference {
+            Reference::Digest(digest) => digest.clone(),
+            Reference::Tag(tag) => {
+                self.unrecorded.latest_target(view, repository, tag)?.ok_or(Error::ManifestUnknown)?
+            }
+        };
+        let head = view.manifest_head(repository, &digest)?.ok_or(Error::ManifestUnknown)?;
+        Ok(ManifestHead { digest, media_type: head.media_type, size: head.size })
     }
 
     /// A stored blob. Small ones are verified and cached.
@@ -221,16 +238,6 @@ fn missing(
         }
     }
     Ok(missing)
-}
-
-/// Finds a manifest. Uses one view, so that tag and manifest are consistent.
-fn find(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<ManifestHead, Error> {
-    let digest = match reference {
-        Reference::Digest(digest) => digest.clone(),
-        Reference::Tag(tag) => view.tag(repository, tag)?.ok_or(Error::ManifestUnknown)?,
-    };
-    let head = view.manifest_head(repository, &digest)?.ok_or(Error::ManifestUnknown)?;
-    Ok(ManifestHead { digest, media_type: head.media_type, size: head.size })
 }
 
 impl IsReferenced for LocalStorage {

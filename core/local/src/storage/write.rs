@@ -15,7 +15,7 @@ use futures_util::future::join;
 
 use super::LocalStorage;
 use crate::error::Error;
-use crate::names::NameSync;
+use crate::names::{NameSync, NamesError};
 use crate::settings::is_bucket;
 use crate::statistics::Content;
 
@@ -218,9 +218,16 @@ impl LocalStorage {
     ) -> Result<(), Error> {
         self.writable()?;
         let _announced = names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
+        let view = self.view()?;
+        let recorded = view.tag(repository, tag)?;
+        let latest = self.unrecorded.latest_target(&view, repository, tag)?;
+        drop(view);
         if !is_mirrored && self.settings().is_immutable(repository, tag) {
-            let exists = self.view()?.tag(repository, tag)?.is_some();
-            return Err(if exists { Error::TagImmutable } else { Error::ManifestUnknown });
+            return Err(if latest.is_some() { Error::TagImmutable } else { Error::ManifestUnknown });
+        }
+        // The ledger would call the tag unknown, or check the condition against an outdated image.
+        if latest != recorded && (recorded.is_none() || only_if.is_some()) {
+            return Err(NamesError::Unrecorded(Error::DiskFull).into());
         }
         let command = Command::DeleteTag { repository: repository.clone(), tag: tag.clone(), only_if };
         self.submit(command).await??;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dockless_local::{Actor, Error};
+use dockless_local::{Actor, Error, NamesError};
 use dockless_meta::{Command, Member, NameChange, Stamp};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -60,7 +60,16 @@ impl Deleter {
         let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
         Box::pin(deletion.run(async move {
             self.local.writable()?;
-            let mut exists = self.contents.repository(repository).await?.complete()?.0.exists()?;
+            let (found, completeness) = self.contents.repository(repository).await?.with_gap();
+            // A replica on a full disk must be able to free space. The pushes that it could not record are deleted with
+            // the content of the other members.
+            let is_full_replica = completeness == Err(NamesError::Unrecorded(Error::DiskFull).into())
+                && self.fetcher.names.0.as_ref().is_some_and(|names| names.has_replica(repository));
+            if !is_full_replica {
+                completeness?;
+            }
+            let mut exists = found.exists()?;
+            drop(found);
             if self.local.settings().has_immutable(repository) {
                 self.fetcher.names.refresh_list(repository).await?;
                 if !self.immutable_images(repository)?.is_empty() {
@@ -118,8 +127,10 @@ impl Removal<'_> {
         self.kept = None;
         let manifests = deleter.local.view()?.manifests(repository, None, DELETED_AT_ONCE)?;
         if !manifests.is_empty() {
+            deleter.local.writable()?;
+            deleter.fetcher.names.refresh_list(repository).await?;
             let results =
-                join_all(manifests.iter().map(|digest| deleter.delete_manifest(repository, digest))).await;
+                join_all(manifests.iter().map(|digest| deleter.delete_with_tags(repository, digest))).await;
             self.manifests.extend(deleted(manifests, results)?);
             return Ok(true);
         }

@@ -47,13 +47,14 @@ impl InternalRegistry {
         Box::pin(async move {
             if self.local.view()?.member()? != member {
                 self.local.submit(Command::SetMember { member }).await??;
+                self.local.unrecorded.clear();
             }
             Ok(())
         })
     }
 
     /// Applies changes of other nodes that are newer than what is known here. The caller has to verify their
-    /// signatures.
+    /// signatures. If the ledger cannot be written, this fails, but pulls already follow the changes of tags.
     pub fn merge_changes(&self, changes: Vec<NameChange>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let view = self.local.view()?;
@@ -67,7 +68,17 @@ impl InternalRegistry {
                 }
             }
             for changes in newer.chunks(CHANGES_MAX) {
-                self.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await??;
+                match self.local.submit(Command::MergeChanges { changes: changes.to_vec() }).await {
+                    Ok(applied) => drop(applied?),
+                    Err(error) => {
+                        // The tags of a mirror follow its upstream registry instead.
+                        let mut pushed = changes.to_vec();
+                        pushed.retain(|change| !self.is_mirrored(&change.repository));
+                        self.local.unrecorded.remember(&self.local.view()?, &pushed)?;
+                        return Err(error);
+                    }
+                }
+                self.local.unrecorded.forget(changes);
             }
             self.replicas.unlink_deleted(&newer).await
         })

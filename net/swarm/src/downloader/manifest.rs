@@ -31,16 +31,12 @@ impl Downloader {
         // The ledger already has the changes of other members. So do not ask them for a tag that the ledger knows: a
         // deleted tag stays deleted, although some members may not know that yet. A tag that the ledger does not know
         // can only come from an engine.
-        let view = self
-            .peers
-            .registry
-            .stored()
-            .view()
-            .map_err(|error| SourceError::Unavailable(error.to_string()))?;
-        if digest.is_none() && view.change(repository, reference).is_ok_and(|change| change.is_some()) {
-            return Ok(None);
+        if digest.is_none() {
+            let known = self.peers.registry.stored().latest_change(repository, reference);
+            if known.map_err(|error| SourceError::Unavailable(error.to_string()))?.is_some() {
+                return Ok(None);
+            }
         }
-        drop(view);
         let must_exist = digest.is_some_and(|digest| {
             ledger::must_exist(&self.peers.registry, repository, digest).unwrap_or(true)
         });

@@ -40,6 +40,15 @@ pub(super) struct Coverage {
     /// The largest number of storage members that another member reports as connected. It is 0 if enough members of the
     /// directory have answered.
     pub(super) swarm_size: usize,
+    /// Why the answers could not be merged. The members that sent them then count as silent.
+    pub(super) merge_error: Option<Error>,
+}
+
+impl Coverage {
+    /// The error for a query that has too few usable answers.
+    pub(super) fn why_unanswered(&self) -> NamesError {
+        self.merge_error.clone().map_or(NamesError::NotConnected, NamesError::Unrecorded)
+    }
 }
 
 /// Recent observations that suggest that missing content may still exist.
@@ -130,8 +139,9 @@ impl NameResolver {
         }
 
         // If this node knows the tag, check the digest that the tag points to instead.
+        let stored = self.peers.registry.stored();
         let digest = match name {
-            Some(Reference::Tag(tag)) => self.peers.registry.stored().view()?.tag(repository, tag)?,
+            Some(Reference::Tag(tag)) => stored.latest_target(repository, tag)?,
             Some(Reference::Digest(digest)) => Some(digest.clone()),
             None => None,
         };
@@ -141,8 +151,7 @@ impl NameResolver {
             Some((at, coverage)) if now < at + REUSED_FOR => coverage,
             _ => self.read_names(repository, name.as_ref().map(std::slice::from_ref)).await.coverage,
         };
-        let view = self.peers.registry.stored().view()?;
-        let change = name.as_ref().map(|name| view.change(repository, name)).transpose()?.flatten();
+        let change = name.as_ref().map(|name| stored.latest_change(repository, name)).transpose()?.flatten();
         // A tombstone proves absence only if nothing references the digest. A blob that was deleted and pushed again
         // keeps its tombstone. So does a manifest whose tag has arrived here before the manifest.
         let must_exist = |digest| ledger::must_exist(&self.peers.registry, repository, digest);
@@ -151,14 +160,13 @@ impl NameResolver {
             return Ok(());
         }
         // A node without connections may list its own copy of a repository, just as it serves the tags of that copy.
-        let has_images = view.usage(repository)?.manifests > 0;
-        drop(view);
+        let has_images = stored.view()?.usage(repository)?.manifests > 0;
         let lists_own_copy = name.is_none() && has_images;
         let is_alone = !self.is_answered(&coverage) || self.is_joining(&coverage);
         if is_alone && !lists_own_copy {
             let may_answer_alone = has_images && self.answers_for_both(repository).await;
             if !may_answer_alone {
-                return Err(NamesError::NotConnected);
+                return Err(coverage.why_unanswered());
             }
         }
         let mut is_doubtful =

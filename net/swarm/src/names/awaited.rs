@@ -56,9 +56,8 @@ fn announced_image(names: &[Reference]) -> Option<Digest> {
 }
 
 impl NameResolver {
-    fn latest_stamp(&self, repository: &RepositoryName, name: &Reference) -> Option<Stamp> {
-        let view = self.peers.registry.stored().view().ok()?;
-        let Ok(Some(change)) = view.change(repository, name) else { return None };
+    pub(super) fn latest_stamp(&self, repository: &RepositoryName, name: &Reference) -> Option<Stamp> {
+        let change = self.peers.registry.stored().latest_change(repository, name).ok()??;
         Some(change.stamp)
     }
 
@@ -156,7 +155,7 @@ impl NameResolver {
     pub(crate) fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage> {
         let peers = &self.peers;
         let change =
-            peers.registry.stored().view().ok()?.change(repository, &Reference::Tag(tag.clone())).ok()??;
+            peers.registry.stored().latest_change(repository, &Reference::Tag(tag.clone())).ok()??;
         let image = change.target?;
         let is_long_ago = |time_ms: u64| {
             let passed_ms = peers.runtime.clock.unix_ms().saturating_sub(time_ms);

@@ -29,7 +29,7 @@ impl NameResolver {
         // No other member has answered.
         if !self.is_answered(coverage) {
             let is_cut_off = has_replica && found.answered.is_empty();
-            return Some(if is_cut_off { Gap::CutOff } else { Gap::Doubt(NamesError::NotConnected) });
+            return Some(if is_cut_off { Gap::CutOff } else { Gap::Doubt(coverage.why_unanswered()) });
         }
         // A node that has just connected may not have met the replica holders yet.
         if !has_replica && found.holders.is_empty() && self.is_joining(coverage) {
