@@ -326,6 +326,16 @@ impl History {
         allowed
     }
 
+    /// Whether a state has the manifest of an image that garbage collection is known to have removed.
+    pub(crate) fn shows_collected_image(&self, state: &State) -> bool {
+        state.iter().any(|(name, seen)| {
+            let is_gone = |register| !self.allowed(*name, register).contains(&Seen::Present);
+            matches!((name, seen), (Name::Manifest(..), Seen::Present))
+                && self.may_expire(*name)
+                && self.registers.get(name).is_some_and(is_gone)
+        })
+    }
+
     /// A member of a swarm may keep the manifest of a collected image whose layers it has never pulled.
     pub(crate) fn drop_leftovers(&self, state: &mut State) {
         for (name, seen) in

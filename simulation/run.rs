@@ -483,6 +483,10 @@ impl Run {
                 let at = |error| format!("{error}, at {}", host.name());
                 let with_blobs = place == self.turn % self.group.numbers().count();
                 let mut state = self.observer(host).state(&self.scope, with_blobs).await.map_err(at)?;
+                // Without its blobs, a leftover looks like a whole image, although an earlier check saw it as absent.
+                if !with_blobs && self.history.shows_collected_image(&state) {
+                    state = self.observer(host).state(&self.scope, true).await.map_err(at)?;
+                }
                 if let Some(difference) = expected.as_ref().and_then(|expected| difference(&state, expected))
                 {
                     return Err(at(format!("the state differs from that of a single node: {difference}")));
