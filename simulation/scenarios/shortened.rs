@@ -407,3 +407,21 @@ fn a_cluster_has_not_caught_up_while_its_leader_holds_a_refused_change() {
     };
     replay(990_101, setup, steps);
 }
+
+/// The first member has pulled only the manifest, and gets the others' confirmations before it takes over a replica.
+#[test]
+fn a_member_that_becomes_a_holder_fetches_the_layers_that_it_lacks() {
+    let release = Change::Push { repository: "team/release", tag: "latest", image: 0, upload: Upload::Whole };
+    let steps = vec![
+        Step(2, Action::Restart),
+        Step(2, Action::Fault(Fault::Isolate)),
+        Step(2, Action::Change(push("latest", 0, Upload::Chunks))),
+        Step(2, Action::Change(release)),
+        Step(1, Action::Heal),
+        Step(0, Action::Change(Change::DeleteTag { repository: APP, tag: "latest", by_rest: true })),
+        Step(0, Action::Restart),
+        Step(2, Action::ReplaceDisks { count: 1, is_forgotten_first: true, hindrance: None }),
+    ];
+    let setup = Setup { acknowledge: 2, has_cache: true, bytes_per_second: 100_000_000, ..swarm(4, 2) };
+    replay(1_072_636, setup, steps);
+}

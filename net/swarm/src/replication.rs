@@ -411,6 +411,7 @@ impl Replication {
             return;
         };
         let tracked = tracker.repositories.entry(repository.clone()).or_default();
+        let was_holder = tracked.is_holder;
         let role_before = (tracked.is_holder, tracked.is_handed_over, tracked.has_parts());
         let wanted = tracked.choose_holders(
             position(repository),
@@ -423,6 +424,8 @@ impl Replication {
         }
         // Forget the confirmations of members that get no offers any more: they may remove their replicas as surplus.
         tracked.replicas.retain(|node, replica| replica.is_active || wanted.contains_key(node));
+        // Confirmations stay valid when this node becomes a holder, so no new offer would report its missing layers.
+        let lacking = if was_holder { BTreeSet::new() } else { tracked.lacking_layers() };
 
         // Collect the offers that are due, and the time at which the next one is.
         let mut offers = Vec::new();
@@ -450,6 +453,7 @@ impl Replication {
         tracker.schedule(repository, next_check);
         tracker.active += offers.len();
         drop(tracker);
+        self.fetch_lacking(repository, &lacking);
         for (member, parts, earlier) in offers {
             let offer = self.clone().renew_confirmation(repository.clone(), member, parts, earlier);
             self.peers.spawn("offer a repository", offer);
@@ -466,9 +470,10 @@ impl Replication {
     ) {
         let was_leaving = self.state.is_leaving();
         let confirmation = self.replicate_to(&member, &repository, parts, earlier).await;
-        if let Ok(Confirmation { lacking_here, parts: None, .. }) = &confirmation {
-            self.fetch_lacking(&repository, lacking_here);
-        }
+        let lacking = match &confirmation {
+            Ok(Confirmation { lacking_here, parts: None, .. }) => lacking_here.clone(),
+            _ => BTreeSet::new(),
+        };
         let now = self.peers.runtime.clock.monotonic();
         {
             let mut tracker = self.state.tracker.lock();
@@ -495,6 +500,8 @@ impl Replication {
                 }
             };
         }
+        // Check the role after recording the confirmation: if this node becomes a holder later, `replicate` fetches.
+        self.fetch_lacking(&repository, &lacking);
         self.state.progress.send_replace(());
     }
 }

@@ -229,6 +229,16 @@ impl Tracker {
 }
 
 impl Tracked {
+    /// The layers that other members have confirmed, and that this node lacked then. Empty unless it is a holder of
+    /// the whole repository.
+    pub(super) fn lacking_layers(&self) -> BTreeSet<Digest> {
+        if !self.is_holder || self.own_parts.is_some() {
+            return BTreeSet::new();
+        }
+        let confirmations = self.replicas.values().filter_map(|replica| replica.confirmation.as_ref());
+        confirmations.flat_map(|confirmation| confirmation.lacking_here.iter().cloned()).collect()
+    }
+
     pub(super) fn has_parts(&self) -> bool {
         self.own_parts.is_some_and(|parts| parts != Parts::NONE)
     }
