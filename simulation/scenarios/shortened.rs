@@ -425,3 +425,24 @@ fn a_member_that_becomes_a_holder_fetches_the_layers_that_it_lacks() {
     let setup = Setup { acknowledge: 2, has_cache: true, bytes_per_second: 100_000_000, ..swarm(4, 2) };
     replay(1_072_636, setup, steps);
 }
+
+/// The undo removes the trust policy, and `RequireLogins` applies it again. The mirror's login may push.
+#[test]
+fn a_mirror_refuses_a_cached_tag_once_the_policy_of_its_upstream_does() {
+    let unsigned = Change::Push { repository: "team/signed", tag: "v1", image: 1, upload: Upload::Mount };
+    let steps = vec![
+        Step(1, Action::Change(unsigned)),
+        Step(0, Action::Change(Change::UndoSettings)),
+        Step(0, Action::PullAtFront("team/signed", "v1")),
+        Step(0, Action::RequireLogins),
+    ];
+    let setup = Setup {
+        kind: Kind::Cluster,
+        has_faults: false,
+        logins: Logins::Later,
+        has_policy: true,
+        front: Some(FrontKind::Mirror),
+        ..swarm(3, 2)
+    };
+    replay(1_080_914, setup, steps);
+}

@@ -78,6 +78,12 @@ pub const STILL_AWAITED: &str = "awaited";
 /// The header with the message of a 403 or 503, for a response whose body a client does not get or read.
 pub const ERROR_HEADER: &str = "dockless-error";
 
+/// How the message in `ERROR_HEADER` begins if the trust policy refuses an image.
+pub const POLICY_REFUSAL: &str = "the trust policy for";
+
+/// With `true`, a caller who may push reads what the trust policy refuses. With `false`, it gets no such exemption.
+pub const UNVERIFIED_HEADER: &str = "dockless-unverified";
+
 /// The `Via` header that a node sends to an old registry while it migrates that registry's content.
 ///
 /// A migrating node refuses requests with this header. That prevents a loop if the old registry's address already

@@ -65,7 +65,7 @@ enum Outcome {
     Moving,
     /// The tag does not exist upstream.
     Absent,
-    /// The upstream registry denied access, and there is no copy.
+    /// The upstream registry denied access and there is no copy, or its trust policy refuses the image.
     Denied(String),
     /// The tag has moved to an image that the upstream registry cannot deliver yet.
     Superseded(String),
@@ -114,8 +114,8 @@ impl Mirror {
     /// Updates a tag of a mirrored repository, unless the last answer is fresh.
     ///
     /// [`Error::ManifestUnknown`] if the tag does not exist upstream, [`Error::Denied`] if this node may not read it
-    /// and has no copy, [`Error::Unavailable`] if the copy is known to be outdated. After any other failure, the copy
-    /// here is [`Freshness::Stale`].
+    /// and has no copy or if the upstream's trust policy refuses it, [`Error::Unavailable`] if the copy is known to be
+    /// outdated. After any other failure, the copy here is [`Freshness::Stale`].
     pub async fn refresh_tag(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -286,6 +286,8 @@ impl Mirror {
                         (Outcome::Unanswered, tracked.traits.absence_holds)
                     }
                     SourceError::Denied(why) => (Outcome::Denied(why), tracked.traits.absence_holds),
+                    // Ask again soon, because the image may be about to get its signature.
+                    SourceError::Blocked(why) => (Outcome::Denied(why), FAILURE_HOLDS),
                     SourceError::Superseded(why) => (Outcome::Superseded(why), FAILURE_HOLDS),
                     _ => (Outcome::Unanswered, FAILURE_HOLDS),
                 }

@@ -250,6 +250,9 @@ pub enum SourceError {
     /// A tag has moved to an image that the source cannot get yet, so a cached copy of the tag is outdated.
     #[error("{0}")]
     Superseded(String),
+    /// The trust policy of the source refuses the image of a tag, so a cached copy of the tag must not be served.
+    #[error("{0}")]
+    Blocked(String),
     /// The content of the source is damaged or incomplete.
     #[error("{0}")]
     Damaged(String),

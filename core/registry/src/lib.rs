@@ -97,8 +97,8 @@ pub use dockless_fetch::{
     PUSHED_HEADER, Permission, PushedLayers, REPLICATION_AGENT, RemoteEndpoint, ReplicationEndpoint,
     RequestContext, SIMILAR_SUFFIX, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, Source, SourceBlob,
     SourceError, SourceKind, SourceReport, SourceStatus, SourceTraits, StreamedBlob, TagPast,
-    UNCONFIRMED_HEADER, Upstream, UpstreamName, WITH_EARLIER, conformance, deletion_placeholder,
-    fits_unconfirmed, public_name, similar_layers, whole_windows,
+    UNCONFIRMED_HEADER, UNVERIFIED_HEADER, Upstream, UpstreamName, WITH_EARLIER, conformance,
+    deletion_placeholder, fits_unconfirmed, public_name, similar_layers, whole_windows,
 };
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_local::gc::eviction::ReplicaHolders;

@@ -22,7 +22,7 @@ use arc_swap::ArcSwap;
 use dockless_contents::jobs::Jobs;
 use dockless_contents::scans::ScanResults;
 use dockless_contents::{Classifier, Contents, ManifestParts, Reader, Wanted};
-use dockless_fetch::{Fetcher, RequestContext};
+use dockless_fetch::{Fetcher, POLICY_REFUSAL, RequestContext};
 use dockless_local::{Error, LocalStorage, Manifest};
 use dockless_oci::{Digest, Reference, RepositoryName, media_type};
 use dockless_runtime::{BoxFuture, Lru};
@@ -67,7 +67,7 @@ enum Finding {
 
 /// A refusal by an enforced rule.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the trust policy for `{pattern}` refuses {name}: {reason}")]
+#[error("{POLICY_REFUSAL} `{pattern}` refuses {name}: {reason}")]
 pub(crate) struct PolicyViolation {
     pattern: String,
     /// The image or blob.

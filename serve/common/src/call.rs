@@ -15,7 +15,7 @@ use crate::error::ApiError;
 use crate::query::Query;
 
 /// The header with which a caller who may push reads what the trust policy refuses.
-const UNVERIFIED: HeaderName = HeaderName::from_static("dockless-unverified");
+const UNVERIFIED: HeaderName = HeaderName::from_static(dockless_registry::UNVERIFIED_HEADER);
 
 /// The longest name of an upstream registry, with its port.
 const NAMESPACE_BYTES_MAX: usize = 253 + 6;
@@ -121,7 +121,7 @@ impl Call<'_> {
 
     /// The parts of a refused image that the client program needs. They are served only to a caller who may push.
     fn read_back(&self) -> Option<ReadBack> {
-        if self.registry.settings().policy.is_empty() {
+        if self.registry.settings().policy.is_empty() || self.header(UNVERIFIED) == Some("false") {
             return None;
         }
         let agent = self.header(http::header::USER_AGENT).unwrap_or_default();

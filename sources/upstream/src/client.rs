@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dockless_fetch::{ERROR_HEADER, STILL_AWAITED, SUPERSEDED_HEADER, SourceError};
+use dockless_fetch::{ERROR_HEADER, POLICY_REFUSAL, STILL_AWAITED, SUPERSEDED_HEADER, SourceError};
 use dockless_http::{ClientOptions, DownloadError};
 use dockless_runtime::{BoxFuture, Lru, Reporter, Runtime, timeout};
 use futures_util::future::Either;
@@ -644,6 +644,12 @@ pub(crate) fn may_be_incomplete(answer: &Response) -> bool {
 /// Whether a Dockless gives an earlier image of a tag, because the member with the newest one is away.
 pub(crate) fn is_previous_image(answer: &Response) -> bool {
     warns(answer, "this is the previous one")
+}
+
+/// The message with which the trust policy of a Dockless refuses an image, if this is such a refusal.
+pub(crate) fn policy_refusal(answer: &Response) -> Option<&str> {
+    let message = answer.headers().get(ERROR_HEADER)?.to_str().ok()?;
+    (answer.status() == StatusCode::FORBIDDEN && message.starts_with(POLICY_REFUSAL)).then_some(message)
 }
 
 /// The error for a tag whose newest image is only on a member of a Dockless that is away.

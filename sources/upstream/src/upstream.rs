@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_fetch::{
     Attempts, BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, PartRequest, RequestContext,
-    Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, UpstreamName,
+    Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, UNVERIFIED_HEADER,
+    UpstreamName,
 };
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
@@ -23,7 +24,9 @@ use serde_json::{Value, json};
 
 use crate::address::UpstreamAddress;
 use crate::blob::{self, Download};
-use crate::client::{CATALOG, ClusterLogin, Request, UpstreamClient, is_previous_image, is_web_page};
+use crate::client::{
+    CATALOG, ClusterLogin, Request, UpstreamClient, is_previous_image, is_web_page, policy_refusal,
+};
 use crate::contact::Outcome;
 use crate::error::UpstreamSetupError;
 use crate::limits::Pulls;
@@ -395,9 +398,17 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
             return Ok(Some(digest));
         }
         let reference = Reference::Tag(tag.clone());
-        let Some(answer) = self.get_manifest(Method::HEAD, repository, &reference).await? else {
-            return Ok(None);
-        };
+        let Some(there) = self.remote_name(repository) else { return Ok(None) };
+        let rest = format!("manifests/{tag}");
+        let mut request = manifest_request(Method::HEAD, &there, &rest);
+        // This request stands for a pull, so the trust policy must apply even if the login may push.
+        request.headers.insert(UNVERIFIED_HEADER, HeaderValue::from_static("false"));
+        let answer = self.client.exchange(&request).await?;
+        if let Some(why) = policy_refusal(&answer) {
+            self.client.contact.set(Outcome::Answered);
+            return Err(SourceError::Blocked(format!("at the upstream registry, {why}")));
+        }
+        let Some(answer) = self.client.evaluate(&request, answer).await? else { return Ok(None) };
         // The cached tag must not move back. Without one, the pull gets this image with a warning.
         if is_previous_image(&answer) {
             let why = "the member with the newest image of the tag is away";

@@ -143,7 +143,7 @@ impl Health {
     /// Records an error at `now` after `took`. A refused request does not count as a failure.
     pub(super) fn failed(&mut self, now: Duration, took: Duration, error: &SourceError) {
         let is_unreachable = match error {
-            SourceError::Denied(_) => return self.answered(took),
+            SourceError::Denied(_) | SourceError::Blocked(_) => return self.answered(took),
             // The source works, but not for this content.
             SourceError::Refused(_) | SourceError::Superseded(_) => return self.worked(),
             // Other content of the source may be fine, so it is not paused.

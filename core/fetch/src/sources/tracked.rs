@@ -197,7 +197,7 @@ impl TrackedSource {
         };
         let label = &self.traits.label;
         match error {
-            SourceError::Denied(_) => {
+            SourceError::Denied(_) | SourceError::Blocked(_) => {
                 self.count("denied");
                 tracing::debug!(source = %label, object = %what, %error, "a source denied access; trying the next source, if any");
             }
