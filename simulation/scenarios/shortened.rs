@@ -446,3 +446,36 @@ fn a_mirror_refuses_a_cached_tag_once_the_policy_of_its_upstream_does() {
     };
     replay(1_080_914, setup, steps);
 }
+
+/// A pull searches for a layer while the members reconnect with the new secret. All are back before it is answered. The
+/// other steps only set the timing.
+#[test]
+fn a_layer_is_not_unknown_because_its_holder_reconnected_during_the_search() {
+    let pushed =
+        |repository, tag, image, upload| Action::Change(Change::Push { repository, tag, image, upload });
+    let tagged = |repository, tag, image| Action::Change(Change::SetTag { repository, tag, image });
+    let right = |right, is_given| Action::Change(Change::Right { right, is_given });
+    let release = "team/release";
+    let steps = vec![
+        Step(2, Action::Restart),
+        Step(1, pushed(release, "v2", 1, Upload::Whole)),
+        Step(0, Action::Fault(Fault::ClockAhead { seconds: -3600 })),
+        Step(0, Action::BackUp),
+        Step(1, tagged(release, "v2", 3)),
+        Step(1, pushed(APP, "latest", 3, Upload::Whole)),
+        Step(0, right(Right::ByRule("carol"), false)),
+        Step(1, tagged(release, "latest", 3)),
+        Step(0, pushed(APP, "v1", 0, Upload::Whole)),
+        Step(3, right(Right::Enabled, false)),
+        Step(2, tagged(release, "v2", 3)),
+        Step(2, tagged(APP, "v1", 1)),
+        Step(1, Action::Rotate),
+        Step(1, tagged(APP, "v1", 1)),
+        Step(0, pushed(release, "v1", 2, Upload::Chunks)),
+        Step(4, right(Right::AsOwner, false)),
+        Step(2, right(Right::Organisation, true)),
+        Step(2, tagged(APP, "latest", 2)),
+        Step(2, right(Right::ByTeam("bob"), true)),
+    ];
+    replay(1_082_228, Setup { logins: Logins::Always, has_immutable_tags: true, ..swarm(4, 2) }, steps);
+}

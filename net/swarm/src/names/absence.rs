@@ -147,6 +147,7 @@ impl NameResolver {
         };
         let name = digest.clone().map(Reference::Digest).or_else(|| name.cloned());
         let now = self.peers.runtime.clock.monotonic();
+        let searched_ms = self.peers.runtime.clock.unix_ms().saturating_sub(REUSED_FOR.as_millis() as u64);
         let coverage = match self.evidence.queries.get(&(repository.clone(), name.clone())) {
             Some((at, coverage)) if now < at + REUSED_FOR => coverage,
             _ => self.read_names(repository, name.as_ref().map(std::slice::from_ref)).await.coverage,
@@ -155,7 +156,7 @@ impl NameResolver {
         // A tombstone proves absence only if nothing references the digest. A blob that was deleted and pushed again
         // keeps its tombstone. So does a manifest whose tag has arrived here before the manifest.
         let must_exist = |digest| ledger::must_exist(&self.peers.registry, repository, digest);
-        let is_deleted = change.is_some_and(|change| change.target.is_none());
+        let is_deleted = change.as_ref().is_some_and(|change| change.target.is_none());
         if is_deleted && !digest.as_ref().map_or(Ok(false), must_exist)? {
             return Ok(());
         }
@@ -175,8 +176,12 @@ impl NameResolver {
             && ledger::must_exist(&self.peers.registry, repository, digest)?
         {
             is_doubtful |= self.misses_storage_member()
+                || self.has_met_storage_member_since(searched_ms)
                 || !coverage.silent.is_empty()
                 || self.evidence.failed_lookups.get(digest).is_some_and(|at| now < at + REUSED_FOR);
+        }
+        if change.is_some_and(|change| change.target.is_some()) {
+            is_doubtful |= self.has_met_storage_member_since(searched_ms);
         }
         if is_doubtful {
             return Err(NamesError::HoldersUnreachable);
@@ -223,6 +228,14 @@ impl NameResolver {
         let is_missing = |member: &Member| !member.is_reachable() && !member.is_cache;
         let missing = self.peers.discovery.select(|member| is_missing(member).then_some(()));
         !missing.is_empty()
+    }
+
+    /// Whether a storage member has connected so recently that the search for the content may have skipped it.
+    fn has_met_storage_member_since(&self, since_ms: u64) -> bool {
+        // A session that seems to begin in the future began before the clock was set back.
+        let recent = since_ms..self.peers.runtime.clock.unix_ms() + REUSED_FOR.as_millis() as u64;
+        let is_new = |member: &Member| !member.is_cache && recent.contains(&member.session_ms);
+        !self.peers.discovery.select(|member| is_new(member).then_some(())).is_empty()
     }
 
     /// Whether a name is a blob that may be only on unreachable members, because the repository is spread: each replica
