@@ -19,6 +19,7 @@ use bytes::Bytes;
 use dockless_config::failure::{Exit, Failure};
 use dockless_node::processes::{ForeignNode, PROC};
 use dockless_oci::error_code::ErrorBody;
+use dockless_registry::UNVERIFIED_HEADER;
 use dockless_rest::declaration::NoBody;
 use dockless_rest::operations::{Request as Operation, Typed};
 use dockless_runtime::{Disk, Runtime};
@@ -101,7 +102,7 @@ impl AdminClient {
 
     /// Lets later requests read images that the trust policy refuses, where this user may push.
     pub(crate) fn skip_trust_policy(&mut self) {
-        self.headers.insert("dockless-unverified", HeaderValue::from_static("true"));
+        self.headers.insert(UNVERIFIED_HEADER, HeaderValue::from_static("true"));
     }
 
     /// Lifts the time limit of later requests. They must be awaited with [`follow`](super::jobs::follow).

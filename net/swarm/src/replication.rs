@@ -412,7 +412,7 @@ impl Replication {
         };
         let tracked = tracker.repositories.entry(repository.clone()).or_default();
         let was_holder = tracked.is_holder;
-        let role_before = (tracked.is_holder, tracked.is_handed_over, tracked.has_parts());
+        let role_before = (was_holder, tracked.is_handed_over, tracked.has_parts());
         let wanted = tracked.choose_holders(
             position(repository),
             &placement,

@@ -11,7 +11,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_registry::access::TokenKey;
-use dockless_registry::{Error, PUSHED_HEADER, STORED_HEADER};
+use dockless_registry::{Error, PUSHED_HEADER, STORED_HEADER, UNVERIFIED_HEADER};
 use futures_util::future::Either;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header};
@@ -40,7 +40,7 @@ const SENT: [HeaderName; 14] = [
     header::RANGE,
     header::USER_AGENT,
     reply::REQUEST_ID,
-    HeaderName::from_static("dockless-unverified"),
+    HeaderName::from_static(UNVERIFIED_HEADER),
     HeaderName::from_static(PUSHED_HEADER),
     HeaderName::from_static(STORED_HEADER),
 ];

@@ -249,7 +249,7 @@ impl UpstreamRegistry {
         if answer.is_none()
             && let Ok(tag) = Tag::parse(&format!("{}-{}", subject.algorithm(), subject.hex()))
         {
-            answer = self.get_manifest(Method::GET, repository, &Reference::Tag(tag)).await?;
+            answer = self.get_manifest(repository, &Reference::Tag(tag)).await?;
         }
         let Some(answer) = answer else { return Ok(Bytes::new()) };
         if next_page(answer.headers()).is_some() {
@@ -290,12 +290,11 @@ impl UpstreamRegistry {
 
     async fn get_manifest(
         &self,
-        method: Method,
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<Option<Response>, SourceError> {
         let Some(repository) = self.remote_name(repository) else { return Ok(None) };
-        self.client.send(manifest_request(method, &repository, &format!("manifests/{reference}"))).await
+        self.client.send(manifest_request(Method::GET, &repository, &format!("manifests/{reference}"))).await
     }
 }
 
@@ -482,7 +481,7 @@ impl Source for UpstreamRegistry {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<Option<Manifest>, SourceError> {
-        let Some(answer) = self.get_manifest(Method::GET, &context.repository, reference).await? else {
+        let Some(answer) = self.get_manifest(&context.repository, reference).await? else {
             return Ok(None);
         };
         let media_type = answer.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());

@@ -17,7 +17,7 @@ use dockless_oci::layout::blob_path;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::target::{Target, TargetError};
 use dockless_oci::{Digest, ImageManifest, Reference, RepositoryName, Tag};
-use dockless_registry::{Manifest, SourceError, signature_subject};
+use dockless_registry::{Manifest, SourceError, UNVERIFIED_HEADER, signature_subject};
 use dockless_rest::repositories::RepositoryRow;
 use dockless_runtime::disk::RealDisk;
 use dockless_runtime::{Disk, Runtime};
@@ -35,7 +35,7 @@ use crate::terminal::output;
 use crate::terminal::progress::CopyBar;
 
 /// The header with which a user who may push reads what the trust policy refuses.
-const UNVERIFIED: &[(&str, &str)] = &[("dockless-unverified", "true")];
+const UNVERIFIED: &[(&str, &str)] = &[(UNVERIFIED_HEADER, "true")];
 
 /// `dockless export [IMAGE]... --to PATH`.
 #[derive(Args)]
