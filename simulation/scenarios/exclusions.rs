@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{APP, IMAGE, Observer, PLATFORM, Scene, Seen, play, swarm};
+use super::{APP, Fault, IMAGE, Observer, PLATFORM, Scene, Seen, play, swarm};
 
 impl Scene {
     async fn id(&self, number: usize) -> Value {
@@ -259,4 +259,30 @@ fn an_excluded_machine_that_is_given_the_token_returns_under_a_new_id() {
         scene.wait(5).await;
         scene.are_one_swarm(&[0, 1, 2]).await;
     });
+}
+
+#[test]
+fn a_rotation_on_a_full_disk_is_refused_and_changes_nothing() {
+    play(swarm(2, 2), "", async |scene| {
+        let before = scene.secret(0).await;
+        scene.group.inflict(1, Fault::FullDisk { free: 0 });
+        let refused = scene.group.host(1).admin("POST", "swarm/rotate", json!({})).await.expect(500);
+        scene.wait(10).await;
+        assert_eq!(scene.secret(0).await, before);
+        assert!(String::from_utf8_lossy(&refused.body).contains("the secret was not replaced"));
+    });
+}
+
+#[test]
+fn another_member_prints_the_new_tokens_as_soon_as_a_rotation_has_returned() {
+    for path in ["swarm/token", "swarm/guest-token"] {
+        play(swarm(2, 2), "", async move |scene| {
+            let before = scene.admin(0, "GET", path, Value::Null).await;
+            assert!(scene.group.rotate(1).await);
+            let at_once = scene.admin(0, "GET", path, Value::Null).await;
+            assert_ne!(at_once, before, "{path}");
+            scene.wait(10).await;
+            assert_eq!(at_once, scene.admin(0, "GET", path, Value::Null).await, "{path}");
+        });
+    }
 }

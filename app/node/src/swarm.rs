@@ -169,13 +169,16 @@ impl Api {
             _ if self.is_guest && (is_change || path.ends_with("token")) => {
                 cluster::refusal(StatusCode::CONFLICT, "this node is a guest: run that on a member")
             }
-            Operation::ShowGuestToken => match self.guests.token() {
-                Some(token) => cluster::json(&JoinToken { token: token.to_string() }),
-                None => cluster::refusal(
-                    StatusCode::CONFLICT,
-                    "only members of a swarm or cluster have guests: create one with `dockless swarm create`",
-                ),
-            },
+            Operation::ShowGuestToken => {
+                self.swarm.until_secret_is_switched().await;
+                match self.guests.token() {
+                    Some(token) => cluster::json(&JoinToken { token: token.to_string() }),
+                    None => cluster::refusal(
+                        StatusCode::CONFLICT,
+                        "only members of a swarm or cluster have guests: create one with `dockless swarm create`",
+                    ),
+                }
+            }
             _ => return None,
         })
     }

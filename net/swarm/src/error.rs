@@ -93,6 +93,18 @@ pub enum SwarmError {
     /// The node's state files cannot be read or written.
     #[error("cannot read or write the files of the swarm: {0}")]
     State(#[from] io::Error),
+    /// A rotation of the secret has not begun.
+    #[error(
+        "the secret was not replaced, because this node cannot write its files ({0}): repair that, or run the command \
+         on another member"
+    )]
+    NotRotated(#[source] io::Error),
+    /// A rotation has failed after the new secret was sent.
+    #[error(
+        "the other members were sent a new secret, but this node has not switched to it ({0}): it keeps trying, and \
+         `dockless swarm token` on another member prints the new token"
+    )]
+    NotSwitched(#[source] Box<SwarmError>),
     /// The ledger failed.
     #[error("{0}")]
     Registry(#[from] Error),

@@ -14,6 +14,7 @@ use dockless_peers::wire::{Gossip, Rotation};
 use dockless_peers::{Generation, Step, fingerprint};
 use dockless_rest::nodes::{ExcludedMember, Rotated};
 use dockless_transport::{SECRET_BYTES, Secret};
+use tokio::sync::Mutex;
 
 use crate::Token;
 use crate::connection::{Connection, Running, find_member};
@@ -30,10 +31,21 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 /// Replaces the secret of the swarm, and follows the replacements of other members.
 pub(crate) struct Rotator {
-    pub(crate) connection: Arc<Connection>,
+    connection: Arc<Connection>,
+    /// Held from the moment at which this node has a new secret until it has connected with it.
+    switching: Mutex<()>,
 }
 
 impl Rotator {
+    pub(crate) fn new(connection: Arc<Connection>) -> Arc<Self> {
+        Arc::new(Self { connection, switching: Mutex::default() })
+    }
+
+    /// Waits while this node switches to a new secret.
+    pub(crate) async fn until_switched(&self) {
+        drop(self.switching.lock().await);
+    }
+
     /// Replaces the secret of the swarm. All current members get the new one, except those in `without`: immediately if
     /// they are connected, or when they return within 30 days.
     pub(crate) async fn rotate(&self, without: &[String]) -> Result<Rotated, SwarmError> {
@@ -50,6 +62,9 @@ impl Rotator {
             };
             excluded.push(ExcludedMember { id: member.node.to_string(), name: member.name });
         }
+        // Try a write first: once the members have the new secret, a failure here cannot take it back.
+        running.save_members(&self.connection.state).await.map_err(SwarmError::NotRotated)?;
+        let _switching = self.switching.lock().await;
         if !excluded.is_empty() {
             // Mark all images as used now, because the excluded members can no longer report their pulls.
             running.peers.registry.retention().note_lost_uses().await?;
@@ -64,7 +79,8 @@ impl Rotator {
         };
         let token = self.new_token(&running);
         let rotation = Rotation { token: token.to_string(), members: Vec::new(), gossip: Some(gossip) };
-        self.pass_on(running, own, token, rotation).await?;
+        let switched = self.pass_on(running, own, token, rotation).await;
+        switched.map_err(|error| SwarmError::NotSwitched(Box::new(error)))?;
         self.connection.accounts.replace_exposed_keys(self.connection.exclusions()).await?;
         Ok(Rotated { token: self.connection.token()?.to_string(), excluded })
     }
@@ -99,6 +115,7 @@ impl Rotator {
         {
             return Ok(());
         }
+        let _switching = self.switching.lock().await;
         // Sleep under the lock, because the node could otherwise fetch the secret meanwhile and never learn who was
         // excluded.
         self.connection.runtime.clock.sleep(delay).await;
@@ -216,6 +233,7 @@ impl Rotator {
         else {
             return Ok(());
         };
+        let _switching = self.switching.lock().await;
         let peers = &running.peers;
         let own = running.secrets.generation();
         let now_ms = self.connection.runtime.clock.unix_ms();

@@ -71,7 +71,7 @@ impl Swarm {
         metrics: &MetricRegistry,
     ) -> Arc<Self> {
         let connection = Connection::new(runtime, settings, directory, access, connections, metrics);
-        let rotator = Arc::new(Rotator { connection: connection.clone() });
+        let rotator = Rotator::new(connection.clone());
         let merges = Merges { connection: connection.clone(), forecast: OnceLock::new() };
         Arc::new(Self { connection, rotator, merges, use_reports: UseReports::default() })
     }
@@ -84,6 +84,11 @@ impl Swarm {
     /// The token for other nodes to join, with the addresses of this node; [`SwarmError::Alone`] outside a swarm.
     pub fn token(&self) -> Result<Token, SwarmError> {
         self.connection.token()
+    }
+
+    /// Waits while this node switches to a new secret, so that it hands out no token of the replaced one.
+    pub async fn until_secret_is_switched(&self) {
+        self.rotator.until_switched().await;
     }
 
     /// Sets the `forecast` that predicts the effects of merging this node's accounts with those of the swarm. Later

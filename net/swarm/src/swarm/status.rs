@@ -87,6 +87,7 @@ impl Swarm {
             Operation::ShowSwarm => Response::json(&self.status().await?),
             Operation::ShowSwarmSafety => Response::json(&self.safety().await?),
             Operation::ShowSwarmToken => {
+                self.until_secret_is_switched().await;
                 Response::json(&JoinToken { token: self.connection.token()?.to_string() })
             }
             Operation::CreateSwarm => Response::json(&JoinToken { token: self.create().await?.to_string() }),
