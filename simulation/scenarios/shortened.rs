@@ -477,5 +477,5 @@ fn a_layer_is_not_unknown_because_its_holder_reconnected_during_the_search() {
         Step(2, tagged(APP, "latest", 2)),
         Step(2, right(Right::ByTeam("bob"), true)),
     ];
-    replay(1_082_228, Setup { logins: Logins::Always, has_immutable_tags: true, ..swarm(4, 2) }, steps);
+    replay(8, Setup { logins: Logins::Always, has_immutable_tags: true, ..swarm(4, 2) }, steps);
 }
