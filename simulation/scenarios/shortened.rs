@@ -479,3 +479,27 @@ fn a_layer_is_not_unknown_because_its_holder_reconnected_during_the_search() {
     ];
     replay(8, Setup { logins: Logins::Always, has_immutable_tags: true, ..swarm(4, 2) }, steps);
 }
+
+/// The undo removes the quota, and `RequireLogins` applies it again. A single node is then over it, but not member 0.
+#[test]
+fn a_cancelled_upload_leaves_a_deleted_image_in_a_swarm_as_on_a_single_node() {
+    let repository = "team/small";
+    let steps = vec![
+        Step(2, Action::Change(Change::UndoSettings)),
+        Step(4, Action::Change(Change::Push { repository, tag: "v1", image: 0, upload: Upload::Chunks })),
+        Step(0, Action::RequireLogins),
+        Step(1, Action::Change(Change::DeleteTag { repository, tag: "v1", by_rest: false })),
+        Step(0, Action::Change(Change::CancelUpload(repository))),
+    ];
+    let setup = Setup {
+        has_faults: false,
+        has_cache: true,
+        logins: Logins::Later,
+        has_retention: true,
+        has_quota: true,
+        has_policy: true,
+        bytes_per_second: 100_000,
+        ..swarm(5, 2)
+    };
+    replay(1_101_732, setup, steps);
+}

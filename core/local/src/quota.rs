@@ -188,6 +188,34 @@ impl Quotas {
         self.make_room(repository, Purpose::Content, bytes, stored).await
     }
 
+    /// Fails if an upload to a repository could not store one byte. Deleted images make room only when bytes arrive,
+    /// because until then they can still be pulled by digest, and the upload may come to nothing.
+    pub(crate) async fn check_new_upload(&self, repository: &RepositoryName) -> Result<(), Error> {
+        if !self.apply_to(repository) {
+            return Ok(());
+        }
+        self.load_uploads().await?;
+        if self.reserve(repository, Purpose::Content, 1, 1).is_ok()
+            || self.bin.can_release(&|other| self.share_quota(repository, other)).await?
+        {
+            return Ok(());
+        }
+        self.make_room(repository, Purpose::Content, 1, 1).await
+    }
+
+    fn share_quota(&self, one: &RepositoryName, other: &RepositoryName) -> bool {
+        let pools = self.pools(one);
+        self.pools(other).iter().any(|pool| pools.contains(pool))
+    }
+
+    /// Whether content is larger than a whole quota. With volumes that proves nothing, since they cover snapshots.
+    fn can_never_fit(&self, repository: &RepositoryName, bytes: u64, stored: u64) -> bool {
+        self.rules.load().iter().filter(|quota| quota.covers(repository)).any(|quota| {
+            let needed = if is_for_whole_node(quota) { stored } else { bytes };
+            needed > quota.bytes && self.volumes_of(quota).is_empty()
+        })
+    }
+
     /// Fails if the volume of a repository would exceed a quota with another `bytes`.
     pub async fn check_growth(&self, repository: &RepositoryName, bytes: u64) -> Result<(), Error> {
         if !self.apply_to(repository) {
@@ -307,11 +335,11 @@ impl Quotas {
         stored: u64,
     ) -> Result<(), Error> {
         let mut reserved = self.reserve(repository, purpose, bytes, stored);
-        if !matches!(reserved, Err(Error::QuotaExceeded(_))) {
+        if !matches!(reserved, Err(Error::QuotaExceeded(_))) || self.can_never_fit(repository, bytes, stored)
+        {
             return reserved;
         }
-        let pools = self.pools(repository);
-        let shares_quota = |other: &RepositoryName| self.pools(other).iter().any(|pool| pools.contains(pool));
+        let shares_quota = |other: &RepositoryName| self.share_quota(repository, other);
         if self.bin.release(&shares_quota).await? {
             reserved = self.reserve(repository, purpose, bytes, stored);
             if reserved.is_ok() {

@@ -46,8 +46,7 @@ impl Uploads {
         Box::pin(async move {
             self.local.writable()?;
             self.require_push(caller, repository)?;
-            // The size is not known yet, so check only that one more byte fits.
-            self.quotas.check(repository, 1, 1).await?;
+            self.quotas.check_new_upload(repository).await?;
             let upload = NewUpload {
                 repository: repository.clone(),
                 subject: caller.subject().to_owned(),

@@ -140,6 +140,25 @@ impl Run<'_> {
         digests: &BTreeSet<Digest>,
         if_used: IfUsed,
     ) -> Result<bool, Error> {
+        let mut removed = 0;
+        for page in self.removable(repository, digests, if_used)?.chunks(PAGE) {
+            removed += match if_used {
+                IfUsed::Keep => self.remove_all(page.to_vec()).await?,
+                IfUsed::Remove { deleted_ms } => {
+                    self.remove_unless_wanted(page.to_vec(), deleted_ms, deleted_ms).await?
+                }
+            };
+        }
+        Ok(removed > 0)
+    }
+
+    /// The manifests and blobs among `digests` that nothing in the repository needs.
+    fn removable(
+        &self,
+        repository: &RepositoryName,
+        digests: &BTreeSet<Digest>,
+        if_used: IfUsed,
+    ) -> Result<Vec<Unused>, Error> {
         let view = self.local.view()?;
         let mut due = Vec::new();
         let is_forced = if_used != IfUsed::Keep;
@@ -157,17 +176,7 @@ impl Run<'_> {
                 due.push(blob);
             }
         }
-        drop(view);
-        let mut removed = 0;
-        for page in due.chunks(PAGE) {
-            removed += match if_used {
-                IfUsed::Keep => self.remove_all(page.to_vec()).await?,
-                IfUsed::Remove { deleted_ms } => {
-                    self.remove_unless_wanted(page.to_vec(), deleted_ms, deleted_ms).await?
-                }
-            };
-        }
-        Ok(removed > 0)
+        Ok(due)
     }
 
     /// Whether a manifest has been neither pushed nor pulled since its deletion.
@@ -199,18 +208,41 @@ impl LocalBin {
         applies: &'a (dyn Fn(&RepositoryName) -> bool + Sync),
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
-            let view = self.local.view()?;
-            let list = move || -> Result<BTreeSet<_>, Error> {
-                entries(&view, &BinScope::All).map(|entry| Ok(entry?.repository)).collect()
-            };
             let mut has_released = false;
-            for repository in self.local.runtime.blocking("list the bin", list).await?? {
+            for repository in self.repositories().await? {
                 if applies(&repository) {
                     has_released |= self.release_from(&repository).await?;
                 }
             }
             Ok(has_released)
         })
+    }
+
+    /// Whether [`LocalBin::release`] would find something to release. Changes nothing.
+    pub(crate) fn can_release<'a>(
+        &'a self,
+        applies: &'a (dyn Fn(&RepositoryName) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            for repository in self.repositories().await? {
+                if !applies(&repository) {
+                    continue;
+                }
+                let run = self.begin_run().await?;
+                let digests = self.entries_of(&repository)?.into_iter().map(|entry| entry.digest).collect();
+                if !run.removable(&repository, &digests, IfUsed::Keep)?.is_empty() {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+    }
+
+    /// The repositories that have entries in the bin.
+    async fn repositories(&self) -> Result<BTreeSet<RepositoryName>, Error> {
+        let view = self.local.view()?;
+        let list = move || entries(&view, &BinScope::All).map(|entry| Ok(entry?.repository)).collect();
+        self.local.runtime.blocking("list the bin", list).await?
     }
 
     async fn release_from(&self, repository: &RepositoryName) -> Result<bool, Error> {

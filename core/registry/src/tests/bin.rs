@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::fixture::{Machine, context, image, name, on_both, tag};
 use crate::access::Pattern;
-use crate::{BinScope, Deletions, Restored, Settings};
+use crate::{BinScope, Caller, Deletions, Restored, Settings};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
@@ -254,6 +254,29 @@ fn deleted_images_make_room_in_a_quota_and_need_room_to_return() {
     machine.restore(Some("a")).unwrap();
     assert_eq!(machine.blob("app", &Digest::sha256(&first)).unwrap(), &first[..]);
     assert_eq!(machine.in_bin(), ["b"]);
+}
+
+#[test]
+fn an_upload_that_stores_nothing_leaves_deleted_images_in_a_full_quota() {
+    let layer = [1; 10_000];
+    let bytes = (layer.len() + b"{}".len() + image(&[&layer], json!({})).len()) as u64;
+    let quotas = vec![Quota { repositories: vec![Pattern::parse("app").unwrap()], bytes, each: false }];
+    let machine = Machine::memory(Settings::from(StorageSettings { quotas, ..Default::default() }));
+    let digest = Digest::sha256(&machine.push_layers("app", Some("a"), &[&layer]));
+    let caller = Caller::anonymous();
+    let begin = || machine.run(machine.registry.uploads().begin_upload(&caller, &name("app"), None));
+    assert!(matches!(begin(), Err(Error::QuotaExceeded(_))));
+    machine.remove("a");
+    machine.simulation.run_for(Duration::from_secs(1));
+    let is_kept =
+        || machine.registry.stored().view().unwrap().manifest_head(&name("app"), &digest).unwrap().is_some();
+
+    let too_large = begin().unwrap();
+    assert!(is_kept());
+    assert!(matches!(machine.append(&caller, &too_large, 0, &[2; 12_000]), Err(Error::QuotaExceeded(_))));
+    assert!(is_kept());
+    machine.push_blob("app", &[3; 5_000]);
+    assert!(!is_kept());
 }
 
 #[test]
