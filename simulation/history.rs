@@ -279,7 +279,7 @@ impl History {
                 repository == EXPIRING && self.setup.has_retention && self.has_collected
             }
             // The pulls by tag show that those with a tag stay. One that has only lost its tag to another image stays too:
-            // deployments may be pinned to its digest, and no run lasts for `gc.untagged_after`.
+            // deployments may be pinned to its digest.
             Name::Manifest(repository, _) => {
                 let is_released = self.released.contains(&name);
                 let has_rule = repository == EXPIRING && self.setup.has_retention;

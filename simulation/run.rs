@@ -3,6 +3,7 @@
 mod demands;
 mod lines;
 mod maintenance;
+mod pinned;
 mod slips;
 
 use std::collections::BTreeSet;
@@ -516,9 +517,10 @@ impl Run {
     /// Checks the last state, deletes everything, and checks that the disks become empty.
     pub(crate) async fn end(mut self) -> Checked {
         self.heal().await?;
-        tracing::info!("deleting everything");
         self.single = None;
         self.front.iter().for_each(|front| front.host.kill());
+        self.check_pinned_images().await?;
+        tracing::info!("deleting everything");
         self.group.calendar.jump_wall(PUSH_PAUSE_MS);
         self.users.setup.has_immutable_tags = false;
         let first = self.group.members().next().unwrap();

@@ -133,11 +133,12 @@ async fn private_layers_leave_the_cluster_once_and_reach_only_its_users() {
         logins[1].get(&format!("{path}?ns=other.example")).send().await.expect_error(404, "NAME_UNKNOWN");
     }
     // A manifest that names the layer does not make it part of another repository, also on an agent that lacks it.
-    server.client().with_login("bob", &bob).push_manifest("bob/app", "1", &image.manifest).await;
+    let manifest =
+        server.client().with_login("bob", &bob).push_mention("bob/app", "1", &image.manifest).await;
     let settings = [("AGENT_TOKEN", &*secret), ("AGENT_SERVERS", &*servers)];
     let empty = stopped_agent(Some(agents[0].port()), &settings).started();
     empty.knows(3).await;
-    let [manifest, _, layer] = paths("bob/app", &image);
+    let [manifest, _, layer] = paths("bob/app", &Image { manifest, ..image.clone() });
     for client in [empty.client(), agents[1].client()] {
         let of_bob = bearer(&client, ("bob", &bob), "bob/app").await;
         client.get(&manifest).header("authorization", &of_bob).send().await.expect(200);

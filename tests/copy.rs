@@ -238,8 +238,14 @@ async fn what_the_target_only_passes_on_is_copied() {
 async fn naming_a_blob_in_a_manifest_does_not_get_it_mounted() {
     let (node, other, secret) = (start(), start(), image(1));
     push(&other, "secret:1", &secret).await;
-    node.client().push_manifest("app", "1", &secret.manifest).await;
-    copy(&node, "app:1", &other.address().to_string(), &[]).expect(1).assert_stderr("lacks the blob");
+    node.client().push_mention("app", "1", &secret.manifest).await;
+    copy(&node, "app:1", &other.address().to_string(), &[]).expect(0);
+    // Nor does a manifest whose blobs the source has lost.
+    push(&node, "lost:1", &secret).await;
+    dockless_testkit::machine::lose_blob(&node.data(), &secret.layers[0]);
+    copy(&node, "lost:1", &other.address().to_string(), &[]).expect(1).assert_stderr("lacks the blob");
+    let layer = format!("/v2/lost/blobs/{}", secret.layers[0].digest);
+    assert_eq!(other.client().get(&layer).send().await.status, 404);
     let config = format!("/v2/app/blobs/{}", secret.config.digest);
     assert_eq!(other.client().get(&config).send().await.status, 404);
 }

@@ -63,11 +63,11 @@ async fn reaches(guest: &Machine, members: usize, guests: usize) {
 }
 
 /// The bytes that a guest has received from the members.
-async fn from_members(guest: &Machine) -> usize {
+pub(crate) async fn from_members(guest: &Machine) -> usize {
     let metrics = guest.client().get("/metrics").send().await.expect(200).body;
     let mut lines = std::str::from_utf8(&metrics).unwrap().lines();
     let line = lines.find(|line| line.starts_with("dockless_upstream_received_bytes_total"));
-    line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
+    line.map_or(0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
 }
 
 fn image(seed: u64) -> Image {

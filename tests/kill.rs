@@ -117,7 +117,10 @@ async fn begin(client: &Client, killer: &Killer, known: &mut Known, content: Con
 
 /// Moves the tag to a new manifest.
 async fn put(client: &Client, killer: &Killer, known: &mut Known, seed: u64) -> Result<(), String> {
-    let manifest = ImageBuilder::new(seed >> 1).with_layers(known.blobs.clone()).build().manifest;
+    let image = ImageBuilder::new(seed >> 1).with_layers(known.blobs.clone()).build();
+    let upload = format!("/v2/{}/blobs/uploads/?digest={}", known.repository, image.config.digest);
+    let _ = client.post(&upload).body(image.config.bytes).try_send().await?.expect(201);
+    let manifest = image.manifest;
     known.doubtful = Some(Doubtful::Tag(manifest.clone()));
     let request = client.put(&format!("/v2/{}/manifests/latest", known.repository));
     let request = request.header("content-type", &manifest.media_type).body(manifest.bytes.clone());

@@ -209,7 +209,7 @@ async fn a_manifest_that_only_mentions_a_layer_shows_none_of_its_files() {
     client.push_image("private", Some("1"), &image).await;
     content(&client, "private", "link").await.expect(200);
     client.push_blob("other", &image.config).await;
-    client.push_manifest("other", "1", &image.manifest).await;
+    client.push_mention("other", "1", &image.manifest).await;
     content(&client, "other", "link").await.expect(404);
     for part in ["index", "order"] {
         client.get(&format!("/v2/other/blobs/{}.{part}", image.layers[0].digest)).send().await.expect(404);

@@ -70,7 +70,7 @@ async fn pull(client: &Client, repository: &str, tag: &str) -> u16 {
 
 /// Whether a tag can be set to a manifest that no earlier call has sent.
 async fn can_move(client: &Client, repository: &str, tag: &str, seed: u64) -> bool {
-    let manifest = ImageBuilder::new(seed).build().manifest;
+    let manifest = ImageBuilder::new(seed).build().manifest.with_foreign_blobs();
     let request = client.put(&format!("/v2/{repository}/manifests/{tag}"));
     let response = request.header("content-type", &manifest.media_type).body(manifest.bytes).send().await;
     let is_immutable = String::from_utf8_lossy(&response.body).contains("immutable");

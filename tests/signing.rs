@@ -139,6 +139,7 @@ async fn a_keyless_bundle_of_cosign_admits_its_image() {
     let content = |kind, bytes: &'static [u8]| Content::new(Algorithm::Sha256, kind, bytes);
     let image =
         content(media_type::OCI_MANIFEST, include_bytes!("../core/trust/fixtures/signatures/image.json"));
+    node.client().push_blob("app", &content(media_type::OCI_CONFIG, b"{}")).await;
     node.client().push_manifest("app", "1", &image).await;
     assert_refused(manifest(&node.client(), "app", 1).await, "no signature");
     let kind = "application/vnd.dev.sigstore.bundle.v0.3+json";

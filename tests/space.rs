@@ -127,7 +127,7 @@ async fn a_rule_sets_how_long_untagged_manifests_stay() {
         .unwrap();
     let environment = vec![("DOCKLESS_CONFIG".to_owned(), rules.display().to_string())];
     let node = Process::start(&Options { environment, ..Options::default() });
-    for (repository, hours) in [("cache", vec![2]), ("kept", vec![]), ("other", vec![720])] {
+    for (repository, hours) in [("cache", vec![2]), ("kept", vec![]), ("other", vec![])] {
         for seed in [1, 2] {
             node.client().push_image(repository, Some("latest"), &ImageBuilder::new(seed).build()).await;
         }

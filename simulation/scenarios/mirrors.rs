@@ -66,7 +66,7 @@ fn a_mirror_with_a_full_disk_follows_a_tag_and_stores_it_once_there_is_room() {
 
 #[test]
 fn a_mirror_with_a_full_disk_prefers_a_pushed_image_to_the_upstream_one() {
-    let configuration = "[[upstream]]\naddress = 'docker.io=http://10.0.0.60:5000'\n";
+    let configuration = "swarm.acknowledge = 1\n[[upstream]]\naddress = 'docker.io=http://10.0.0.60:5000'\n";
     play(swarm(2, 2), configuration, async |scene| {
         let _upstream = start_upstream(&scene.group, 1).await;
         scene.group.inflict(1, Fault::FullDisk { free: 0 });

@@ -18,18 +18,22 @@ impl Scene {
         self.begin_rollout_of(ImageBuilder::new(1).layers(LAYERS, LAYER_BYTES).build(), 0).await
     }
 
-    /// Pushes an image without its first `missing` layers, and lets the reader pull its manifest.
+    /// Pushes an image of which the holder then loses the first `missing` layers, and lets the reader pull its manifest.
     async fn begin_rollout_of(&self, image: Image, missing: usize) -> Image {
         self.group.settle().await.unwrap();
         // Until members have registered what they store, every search asks them.
         self.wait(90).await;
         let holder = self.group.host(HOLDER);
-        for blob in image.layers[missing..].iter().chain([&image.config]) {
+        for blob in image.blobs() {
             let target = format!("/v2/{APP}/blobs/uploads/?digest={}", blob.digest);
             self.users.send(holder, "POST", &target, Some(blob)).await.expect(201);
         }
         let tag = format!("/v2/{APP}/manifests/v1");
         self.users.send(holder, "PUT", &tag, Some(&image.manifest)).await.expect(201);
+        for layer in &image.layers[..missing] {
+            let (repository, digest) = (APP.parse().unwrap(), layer.digest.clone());
+            holder.submit(dockless_meta::Command::DropBlobCopy { repository, digest }).await;
+        }
         self.get(READER, &tag).await.expect(200);
         image
     }

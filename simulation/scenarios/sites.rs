@@ -121,7 +121,7 @@ fn a_refused_change_is_not_awaited_when_its_member_goes_away() {
             scene.wait(5).await;
             let writer = scene.group.host(2);
             if is_push {
-                let manifest = &scene.users.images[PLATFORM].manifest;
+                let manifest = scene.users.images[PLATFORM].manifest.with_foreign_blobs();
                 let other_image = format!("\"{}\"", manifest.digest);
                 let headers = [("content-type", manifest.media_type.as_str()), ("if-match", &other_image)];
                 let target = format!("/v2/{APP}/manifests/v1");

@@ -126,12 +126,12 @@ fn a_push_does_not_succeed_without_a_layer_that_it_has_left_at_an_absent_member(
 }
 
 #[test]
-fn an_incomplete_image_is_accepted_while_all_members_answer_or_one_is_long_gone() {
+fn an_incomplete_image_gets_400_while_all_members_answer_or_one_is_long_gone() {
     play(swarm(3, 2), "", async |scene| {
         scene.group.settle().await.unwrap();
         let target = format!("/v2/{APP}/manifests/v1");
         let manifest = Some(&scene.users.images[IMAGE].manifest);
-        scene.users.send(scene.group.host(0), "PUT", &target, manifest).await.expect(201);
+        scene.users.send(scene.group.host(0), "PUT", &target, manifest).await.expect(400);
         scene.stop(2).await;
         scene.wait(60).await;
         scene.group.calendar.jump_wall(25 * 3_600_000);
@@ -141,6 +141,6 @@ fn an_incomplete_image_is_accepted_while_all_members_answer_or_one_is_long_gone(
             .users
             .send(scene.group.host(0), "PUT", "/v2/team/other/manifests/v1", manifest)
             .await
-            .expect(201);
+            .expect(400);
     });
 }

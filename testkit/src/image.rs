@@ -53,6 +53,21 @@ impl Content {
         Self::new(algorithm, media_type, format!("{value:#}"))
     }
 
+    /// This manifest with its config and layers marked as foreign, so that a registry takes it without them.
+    ///
+    /// # Panics
+    /// If it is not the manifest of an image.
+    #[must_use]
+    pub fn with_foreign_blobs(&self) -> Self {
+        let mut manifest: Value = serde_json::from_slice(&self.bytes).expect("a manifest is JSON");
+        let urls = json!(["https://example.org/blob"]);
+        manifest["config"]["urls"] = urls.clone();
+        for layer in manifest["layers"].as_array_mut().expect("an image has layers") {
+            layer["urls"] = urls.clone();
+        }
+        Self::json(self.digest.algorithm(), &self.media_type, &manifest)
+    }
+
     /// The descriptor of this content.
     #[must_use]
     pub fn descriptor(&self) -> Value {

@@ -6,7 +6,7 @@ mod accounts;
 pub mod cluster;
 pub mod swarm;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dockless_rest::node::Status;
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use crate::command::{CommandResult, on};
 use crate::process::{Options, binary, free_port};
 use crate::wait::until;
-use crate::{Client, Image, Process, admin};
+use crate::{Client, Content, Image, Process, admin};
 
 /// The kind of group that a node can join.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,6 +65,11 @@ pub fn free_address() -> String {
 #[must_use]
 pub fn empty_disk() -> Arc<TempDir> {
     Arc::new(TempDir::with_prefix("dockless-test-").expect("the temporary directory can be written"))
+}
+
+/// Removes the file of a blob from the data directory `data`, as a failing disk does.
+pub fn lose_blob(data: &Path, blob: &Content) {
+    std::fs::remove_file(blob_path(&data.join("store"), &blob.digest)).expect("the node has the blob");
 }
 
 impl Machine {

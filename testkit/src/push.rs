@@ -40,6 +40,18 @@ impl Client {
         self.put_manifest(repository, reference, manifest).await.expect(201)
     }
 
+    /// Makes a repository mention the blobs of a manifest without having them, which only foreign blobs can do. Returns
+    /// the manifest that was stored.
+    ///
+    /// # Panics
+    /// If the registry takes the manifest as it is, or rejects the other one.
+    pub async fn push_mention(&self, repository: &str, tag: &str, manifest: &Content) -> Content {
+        self.put_manifest(repository, tag, manifest).await.expect_error(400, "MANIFEST_BLOB_UNKNOWN");
+        let foreign = manifest.with_foreign_blobs();
+        self.push_manifest(repository, tag, &foreign).await;
+        foreign
+    }
+
     /// Pushes an image and its blobs, with a tag or (without one) by digest.
     ///
     /// # Panics

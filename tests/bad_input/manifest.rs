@@ -178,8 +178,7 @@ fn chunked(body: &str) -> String {
     format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len())
 }
 
-/// Manifests that are pushed before the content they refer to. Only a size that contradicts existing content is
-/// rejected.
+/// Manifests that are pushed before the content they refer to. Only a subject may be missing.
 fn put_order_rows() -> Vec<Row> {
     let descriptor =
         |digest: &str, size: u32| format!(r#"{{"mediaType":"a/b","digest":"{digest}","size":{size}}}"#);
@@ -192,8 +191,8 @@ fn put_order_rows() -> Vec<Row> {
         with_body("PUT /v2/<repo>/manifests/<image>", OCI, "<new_manifest>", "400 DIGEST_INVALID"),
         with_body("PUT /v2/<repo>/manifests/<deleted>", OCI, "<new_manifest>", "400 DIGEST_INVALID"),
         with_body(PUT, OCI, image(descriptor("<free>", 2048), ""), "201 changes"),
-        with_body(PUT, OCI, image(descriptor("<absent>", 7), ""), "201 changes"),
-        with_body(PUT, OCI, image(descriptor("<blob_elsewhere>", 100), ""), "201 changes"),
+        with_body(PUT, OCI, image(descriptor("<absent>", 7), ""), "400 MANIFEST_BLOB_UNKNOWN"),
+        with_body(PUT, OCI, image(descriptor("<blob_elsewhere>", 100), ""), "400 MANIFEST_BLOB_UNKNOWN"),
         with_body(PUT, OCI, image(descriptor("<free>", 2048), &subject), "201 changes"),
         with_body(PUT, OCI, "<manifest>", "201"),
         with_body("PUT /v2/<repo>/manifests/<new>", OCI, "<new_manifest>", "201 changes"),

@@ -95,7 +95,7 @@ async fn pushing_a_reference_does_not_permit_reading_it() {
     let (other, manifest) =
         (value("other"), Content::new(Algorithm::Sha256, OCI_MANIFEST, value("manifest")));
     let client = writer(&fixture);
-    client.push_manifest(&other, "stolen", &manifest).await;
+    client.push_mention(&other, "stolen", &manifest).await;
     for name in ["blob", "config"] {
         let target = format!("/v2/{other}/blobs/{}", value(name));
         client.get(&target).send().await.expect_error(404, "BLOB_UNKNOWN");

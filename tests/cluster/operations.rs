@@ -310,7 +310,7 @@ async fn removals_and_pushes_count_only_files_that_are_on_the_disks() {
         .wait_for_cluster("the layer is missing", |status| status.members[0].missing_blobs == Some(1))
         .await;
     let client = machines[0].client();
-    client.put_manifest("app", "2", &image.manifest).await.expect(503);
+    client.put_manifest("app", "2", &image.manifest).await.expect_error(400, "MANIFEST_BLOB_UNKNOWN");
     client.head(&format!("/v2/app/blobs/{}", layer.digest)).send().await.expect(404);
     machines[0].push("2", &image).await;
     settle(&machines[..1]).await;

@@ -196,16 +196,6 @@ pub(super) fn no_layers() -> DataSet {
     one_image(ImageBuilder::new(140).layers(0, 0).build(), "no-layers")
 }
 
-/// An image without one of its layers.
-pub(super) fn sparse_image() -> DataSet {
-    let image = plain(ImageBuilder::new(150)).build();
-    let mut set = DataSet::default();
-    set.blob(&image.config);
-    set.blob(&image.layers[0]);
-    set.manifest(image.manifest, &["sparse-image"]);
-    set
-}
-
 /// An index that lists a missing image.
 pub(super) fn sparse_index() -> DataSet {
     let there = plain(ImageBuilder::new(160)).build();

@@ -61,7 +61,6 @@ data_sets!(
     nondistributable_layers,
     custom_fields,
     no_layers,
-    sparse_image,
     sparse_index,
     digest_algorithm_sha512,
     digest_algorithm_blake3,

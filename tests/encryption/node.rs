@@ -122,7 +122,7 @@ async fn keys_and_ciphertext_of_one_repository_are_of_no_use_in_another() {
     let encrypted = client.get("/v2/secret/app/manifests/1").send().await.body;
     client.push_blob("secret/copy", &image.config).await;
     client
-        .push_manifest(
+        .push_mention(
             "secret/copy",
             "1",
             &Content::new(Algorithm::Sha256, media_type::OCI_MANIFEST, encrypted),

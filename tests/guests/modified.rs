@@ -213,7 +213,7 @@ async fn members_and_guests_refuse_a_guest_without_a_permit() {
     let ([tag, manifest, layer], digest) = (paths("alice/app", &private), &private.layers[0].digest);
 
     // A manifest of one's own that names the layer gives no permit for it.
-    server.client().with_login("bob", &bob).push_manifest("bob/app", "1", &private.manifest).await;
+    server.client().with_login("bob", &bob).push_mention("bob/app", "1", &private.manifest).await;
     let requests = [
         format!("GET {tag}"),
         format!("GET {manifest}"),

@@ -86,8 +86,8 @@ async fn a_tag_from_a_mirror_has_all_platforms_or_is_not_set() {
 async fn a_tag_fetches_an_uncached_image_and_refuses_an_incomplete_one() {
     let (registry, images) = two_platforms().await;
     let broken = ImageBuilder::new(3).build();
-    registry.client().push_blob("team/app", &broken.config).await;
-    registry.client().push_manifest("team/app", "broken", &broken.manifest).await;
+    registry.client().push_image("team/app", Some("broken"), &broken).await;
+    dockless_testkit::machine::lose_blob(&registry.data(), &broken.layers[0]);
     let node = mirror_of(&registry, &[]);
     let refused = on(&node.data(), &["tag", "docker.io/team/app:broken", "own.lan/app:broken"]).expect(1);
     refused.assert_stderr(&format!("lacks the blob {}", broken.layers[0].digest));

@@ -128,6 +128,9 @@ async fn a_pusher_cannot_supply_a_result() {
     fs::write(&flag, "").unwrap();
 
     // The results of another node and of another repository.
+    for blob in ["{}", ""] {
+        node.client().push_blob("copy", &Content::new(Algorithm::Sha256, "", blob)).await;
+    }
     for result in [&own, &foreign] {
         node.client().push_manifest("copy", result.digest.as_str(), result).await;
     }
@@ -165,11 +168,8 @@ async fn an_error_of_the_scanner_is_a_state_with_its_output() {
         assert!(shown.stdout.contains(problem), "{}", shown.stdout);
         assert!(page(&node, &format!("/scans/app:{number}")).await.contains(problem));
     }
-    let late = scripted("exit 0").build();
-    node.client().push_manifest("late", "1", &late.manifest).await;
-    assert!(scan(&node, "late:1").expect(1).stdout.contains("cannot be read"));
-    node.client().push_image("late", None, &late).await;
-    until("the complete image is not scanned", async || scan(&node, "late:1").code == Some(0)).await;
+    node.client().push_mention("foreign", "1", &scripted("exit 0").build().manifest).await;
+    assert!(scan(&node, "foreign:1").expect(1).stdout.contains("cannot be read"));
 }
 
 #[tokio::test]

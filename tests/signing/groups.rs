@@ -81,7 +81,7 @@ async fn a_push_does_not_take_the_layers_of_a_refused_mirrored_image() {
     let unverified = client.get("/v2/library/app/manifests/1").header("dockless-unverified", "true");
     assert_refused(unverified.send().await, "no signature");
     client.head(&path).send().await.expect(404);
-    client.push_manifest("library/app", "mine", &image.manifest).await;
+    client.push_mention("library/app", "mine", &image.manifest).await;
     client.get(&path).send().await.expect(404);
 }
 

@@ -55,7 +55,7 @@ async fn no_member_deletes_a_platform_of_an_immutable_tag() {
         member.has_enough_copies().await;
         member.answers("/v2/app/manifests/v1", 200).await;
     }
-    careless.client().delete(&path).send().await.expect(202);
+    careless.client().delete(&path).send().await.expect(405);
     for member in [&a, &b, &careless] {
         member.answers(&path, 200).await;
         pull(&member.client(), "app", digest, &platform).await;

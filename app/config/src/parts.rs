@@ -1,6 +1,7 @@
 //! Converts the configuration into the settings of each crate.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dockless_engines::{EngineSettings, Share};
 use dockless_oci::hex;
@@ -60,7 +61,7 @@ impl Settings {
             upload_expires_after: self.uploads.expire_after.0,
             uploads_max: self.uploads.open_max,
             gc_grace: self.gc.grace.0,
-            gc_untagged_after: self.gc.untagged_after.0,
+            gc_untagged_after: self.gc.untagged_after.map(|time| time.0.unwrap_or(Duration::MAX)),
             scrub_every: self.storage.scrub_every.0,
             quotas: self.storage.quotas.iter().map(quota_of).collect(),
             index: self.index.parts(),

@@ -341,8 +341,8 @@ pub struct Uploads {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Manifests {
-    /// Refuse manifests that reference blobs which the repository does not have. If off, incomplete (sparse) images are
-    /// accepted, unless a missing blob was deleted after the node had told a running push that it exists.
+    /// Also refuse an index that lists platforms which the repository does not have. An image with missing layers is
+    /// always refused.
     pub(crate) require_blobs: bool,
     /// The maximum size of a manifest; at most 4 MiB.
     pub bytes_max: Size,
@@ -415,8 +415,9 @@ pub struct Gc {
     /// be longer than the longest push.
     pub grace: Period,
     /// How long an untagged manifest is kept after it was pushed, last pulled, or lost its tag to another manifest;
-    /// `never` keeps it until it is deleted.
-    pub untagged_after: PeriodOrNever,
+    /// `never` keeps it until it is deleted. Without this key, images stay: only those of mirrored registries expire,
+    /// after 30 days, and the build caches of BuildKit, after a day.
+    pub untagged_after: Option<PeriodOrNever>,
     /// Retention rules. The first rule that matches a repository applies, and removes each tag that meets none of its
     /// `keep_` conditions. Without a rule all tags are kept, and immutable tags always are. `dockless gc --dry-run` shows
     /// what a rule would do.
@@ -549,11 +550,7 @@ impl Default for Storage {
 impl Default for Gc {
     fn default() -> Self {
         let registry = dockless_registry::StorageSettings::default();
-        Self {
-            grace: Period(registry.gc_grace),
-            untagged_after: PeriodOrNever(registry.gc_untagged_after),
-            retention: Vec::new(),
-        }
+        Self { grace: Period(registry.gc_grace), untagged_after: None, retention: Vec::new() }
     }
 }
 

@@ -436,7 +436,7 @@ async fn open_registry(
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
     let ledger = swarm.accounts().ledger(cluster.ledger());
-    let opened = settings::Opened::new(context, &*ledger, access, unsaved_key, via).await?;
+    let opened = settings::Opened::new(context, ledger.clone(), access, unsaved_key, via).await?;
     let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;
     let last_snapshot = bucket::start(context, &blobs.buckets, &cluster, access)?;
     let old_registry =

@@ -164,6 +164,10 @@ impl Disk for ReadableDisk {
         self.disk.stat(path)
     }
 
+    fn cached_size(&self, path: &Path) -> Option<u64> {
+        self.disk.cached_size(path)
+    }
+
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.disk.free_bytes(path)
     }

@@ -33,7 +33,7 @@ use dockless_runtime::{Runtime, async_trait, timeout};
 use dockless_swarm::Swarm;
 use parking_lot::Mutex;
 
-use self::accepted::AcceptedUpstreams;
+use self::accepted::{AcceptedUpstreams, Node};
 use self::loaded::{Loaded, Loader};
 use self::state::{InForce, Stored};
 use super::access::UnsavedKey;
@@ -43,6 +43,9 @@ use super::{Context, failed};
 
 /// How soon the ledger is read again after that failed, as while the node joins a cluster.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// How often an upstream that is left out is checked again. Another member may turn out to mirror it.
+const RECHECK_EVERY: Duration = Duration::from_millis(500);
 
 const APART: &str = "the settings in the ledger apply on this node only, because it does not share the accounts of its \
                      swarm; `dockless swarm merge` changes that";
@@ -87,16 +90,15 @@ impl Opened {
     /// upstreams in the header of that name.
     pub(super) async fn new(
         context: &Context<'_>,
-        ledger: &dyn Ledger,
+        ledger: Arc<dyn Ledger>,
         access: &Access,
         unsaved_key: Option<UnsavedKey>,
         via: &str,
     ) -> Result<Self, Failure> {
         let Context { runtime, settings, metrics, directory, .. } = context;
-        let stored = read(ledger, settings).map_err(failed("cannot read the accounts"))?;
+        let stored = read(&*ledger, settings).map_err(failed("cannot read the accounts"))?;
         let loader = Loader::new(runtime.clone(), metrics.clone(), via.to_owned(), settings);
         let (within, file, keys) = (runtime.clone(), Settings::clone(settings), directory.keys());
-        let view = ledger.view();
         let open = move || -> Result<Self, Failure> {
             let file = Arc::new(loader.all(file, 0, &Loaded::default())?);
             let alone = InForce::new(&loader, file.clone(), Arc::default(), None).valid()?;
@@ -108,7 +110,8 @@ impl Opened {
             state.check_protection(&within)?;
             state.save_protection(&within);
             // Before the registry gets its upstreams. The first swap reports the problems.
-            state.accepted.update(&*within.disk, &view, &mut state.in_force);
+            let node = Node { runtime: &within, ledger: &*ledger, registry: None, has_other_members: false };
+            state.accepted.update(&node, &mut state.in_force);
             let rules_hash = state.in_force.file.settings.rules_hash(&*within.disk);
             Ok(Self { loader, state, rules_hash })
         };
@@ -210,7 +213,14 @@ impl LiveSettings {
         loop {
             applied.borrow_and_update();
             if self.is_current() || self.clone().refresh().await.is_ok() {
-                if applied.changed().await.is_err() {
+                let changed = if self.state.lock().await.in_force.left_out.is_empty() {
+                    applied.changed().await
+                } else {
+                    self.runtime.clock.sleep(RECHECK_EVERY).await;
+                    self.clone().recheck_upstreams().await;
+                    applied.has_changed().map(drop)
+                };
+                if changed.is_err() {
                     return;
                 }
             } else if matches!(self.ledger.check(), Err(LedgerError::Stopped)) && !self.cluster.is_joined() {
@@ -219,6 +229,31 @@ impl LiveSettings {
                 let _elapsed = timeout(&*self.runtime.clock, RETRY_AFTER, applied.changed()).await;
             }
         }
+    }
+
+    /// Begins to use the upstreams that no longer need to be left out.
+    async fn recheck_upstreams(self: Arc<Self>) {
+        let runtime = self.runtime.clone();
+        let mut state = self.state.clone().lock_owned().await;
+        let recheck = move || {
+            let left_out = state.in_force.left_out.clone();
+            self.accept_upstreams(&mut state);
+            if state.in_force.left_out != left_out {
+                self.swap(&mut state);
+            }
+        };
+        let _stopping = runtime.blocking("check upstreams", recheck).await;
+    }
+
+    /// Decides which upstreams are used; returns a message for each of the others. Blocks.
+    fn accept_upstreams(&self, state: &mut State) -> Vec<String> {
+        let node = Node {
+            runtime: &self.runtime,
+            ledger: &*self.ledger,
+            registry: Some(&self.registry),
+            has_other_members: self.cluster.has_other_members(),
+        };
+        state.accepted.update(&node, &mut state.in_force)
     }
 
     /// Tells the source for NDN which registries it may ask about, now and after each change.
@@ -274,6 +309,8 @@ impl LiveSettings {
             state.in_force = InForce::new(&self.loader, previous.file.clone(), shared, Some(previous));
             state.stored = stored;
             self.swap(state);
+        } else if state.accepted.has_new_ledger(&*self.ledger) {
+            self.swap(state);
         }
         self.checked_revision.store(revision, Ordering::Release);
         Ok(())
@@ -287,7 +324,7 @@ impl LiveSettings {
                 "the settings in the ledger do not fit each other or this node's configuration: {mistake}"
             )
         }));
-        problems.extend(state.accepted.update(&*self.runtime.disk, &self.ledger.view(), &mut state.in_force));
+        problems.extend(self.accept_upstreams(state));
         if state.check_protection(&self.runtime).is_err() {
             state.in_force.settings.access.accounts = true;
             let problem = if state.in_force.settings.tls.domains.is_empty() {
@@ -308,6 +345,9 @@ impl LiveSettings {
         if let Some(ndn) = self.ndn.get() {
             ndn.set_registries(in_force.public_upstreams());
         }
+        let mut mirrored = Vec::from_iter(accepted::names_of(&in_force.file));
+        mirrored.retain(|name| !in_force.is_left_out(name));
+        self.cluster.announce_upstreams(mirrored);
         if !self.is_agent {
             let moved_in = self.workers.replication.replace(&in_force.rules());
             self.registry.replace_upstreams(&[in_force.upstreams(), moved_in].concat());

@@ -133,6 +133,12 @@ impl Digest {
         Self::of(Algorithm::Sha256, bytes)
     }
 
+    /// Whether content with this digest can have `size` bytes. Only the digest of no bytes allows 0.
+    #[must_use]
+    pub fn allows_size(&self, size: u64) -> bool {
+        size > 0 || *self == Self::of(self.algorithm(), &[])
+    }
+
     /// The algorithm, which is the part before the colon.
     #[must_use]
     pub fn algorithm(&self) -> Algorithm {

@@ -78,6 +78,12 @@ pub trait Disk: Send + Sync {
     /// `NotFound`, or another error of the disk.
     fn stat(&self, path: &Path) -> io::Result<Stat>;
 
+    /// The size of a file if that is known without waiting for the device; `None` otherwise, and after any error. Never
+    /// blocks.
+    fn cached_size(&self, _path: &Path) -> Option<u64> {
+        None
+    }
+
     /// The free space for unprivileged users on the file system of `path`, in bytes; 0 if it has hardly any inodes left.
     ///
     /// # Errors

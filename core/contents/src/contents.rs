@@ -9,6 +9,7 @@ use dockless_oci::RepositoryName;
 use dockless_runtime::Lru;
 
 use crate::contents::history::TagHistory;
+use crate::contents::indexes::StoredIndexes;
 use crate::contents::listing::Listing;
 use crate::contents::tag_order::TagOrders;
 use crate::holders::Holders;
@@ -22,6 +23,7 @@ mod catalog;
 pub(crate) mod check;
 pub(crate) mod gather;
 pub(crate) mod history;
+pub(crate) mod indexes;
 pub(crate) mod listing;
 mod objects;
 mod referrers;
@@ -47,6 +49,7 @@ pub struct Contents {
     /// Finds and asks the members that have a replica of a repository.
     pub(crate) holders: Arc<Holders>,
     pub(crate) history: Arc<TagHistory>,
+    pub(crate) indexes: Arc<StoredIndexes>,
     pub(crate) listing: Listing,
     pub(crate) tag_orders: Arc<TagOrders>,
     /// For each repository, the position in the log of the metadata database at which this node last had the manifests

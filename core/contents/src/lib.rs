@@ -30,6 +30,7 @@ pub use contents::Contents;
 pub use contents::check::{Checked, Completeness};
 pub use contents::gather::Elsewhere;
 pub use contents::history::TaggedImage;
+pub use contents::indexes::TaggedIndex;
 pub use contents::listing::{ListOrder, ListQuery, Listed};
 pub use contents::repository::RepositoryView;
 pub use contents::stand_in::{Superseded, TagUse};

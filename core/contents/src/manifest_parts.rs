@@ -17,9 +17,6 @@ pub(crate) const STATEMENTS: [&str; 3] = [
     "application/vnd.dev.cosign.simplesigning.v1+json",
 ];
 
-/// The media type of the config of a BuildKit build cache.
-const CACHE_CONFIG: &str = "application/vnd.buildkit.cacheconfig.v0";
-
 /// The JSON fields that say what kind of content a manifest is.
 #[derive(Default, Deserialize)]
 pub struct ManifestParts {
@@ -82,9 +79,11 @@ impl ManifestParts {
     pub fn claims_to_be_build_cache(&self) -> bool {
         let listed = self.manifests.as_deref().unwrap_or_default();
         match &self.config {
-            Some(config) => config.media_type.as_deref() == Some(CACHE_CONFIG) && listed.is_empty(),
+            Some(config) => {
+                config.media_type.as_deref() == Some(media_type::BUILDKIT_CACHE_CONFIG) && listed.is_empty()
+            }
             None => {
-                listed.iter().any(|entry| entry.media_type == CACHE_CONFIG)
+                listed.iter().any(|entry| entry.media_type == media_type::BUILDKIT_CACHE_CONFIG)
                     && !listed.iter().any(is_manifest)
                     && self.layers().is_empty()
             }

@@ -49,11 +49,6 @@ impl Deref for Reader {
 }
 
 impl Reader {
-    /// Whether a client was told that a blob exists while only a source had it.
-    pub fn was_promised(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        self.promised.get(&(repository.clone(), digest.clone())).is_some()
-    }
-
     /// Whether this node pulled an image from an engine or another member.
     pub fn was_pulled_from_source(&self, repository: &RepositoryName, image: &Digest) -> bool {
         self.pulled_from_sources.get(&(repository.clone(), image.clone())).is_some()

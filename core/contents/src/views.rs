@@ -13,6 +13,7 @@ use dockless_runtime::{Lru, MetricRegistry};
 use crate::authors::Authors;
 use crate::classifier::Classifier;
 use crate::contents::history::TagHistory;
+use crate::contents::indexes::StoredIndexes;
 use crate::contents::listing::Listing;
 use crate::contents::tag_order::TagOrders;
 use crate::contents::{Contents, summaries};
@@ -27,10 +28,6 @@ use crate::stored::Stored;
 use crate::stored::name_cache::NameCache;
 use crate::stored::usage::RecentUsage;
 use crate::unconfirmed::UnconfirmedAnswers;
-
-/// The maximum number of remembered promised blobs, enough for about a thousand pushes. A blob is promised if a client
-/// was told that it exists while only a source had it.
-const PROMISED_MAX: usize = 20_000;
 
 /// The maximum number of repositories for which this node remembers that it has gathered the manifests of all S3
 /// objects. Other repositories are checked again.
@@ -64,11 +61,11 @@ pub struct SharedViews {
     scans: Vec<ScanScope>,
     jobs: Arc<Jobs>,
     history: Arc<TagHistory>,
+    indexes: Arc<StoredIndexes>,
     name_cache: Arc<NameCache>,
     listing: Listing,
     tag_orders: Arc<TagOrders>,
     usage: Arc<RecentUsage>,
-    promised: Arc<Lru<(RepositoryName, Digest), ()>>,
     /// For each repository, the index of the metadata log at which all its S3 objects had their manifests here.
     gathered: Arc<Lru<RepositoryName, u64>>,
     pulled_from_sources: Arc<Lru<(RepositoryName, Digest), ()>>,
@@ -92,6 +89,7 @@ impl Views {
         );
         let shared = SharedViews {
             authors: Authors::start(Holders { fetcher: fetcher.clone(), jobs: jobs.clone() }),
+            indexes: StoredIndexes::new(local.clone(), &jobs),
             history: TagHistory::new(local.clone(), Arc::downgrade(fetcher), &jobs),
             upkeep,
             scans,
@@ -101,7 +99,6 @@ impl Views {
             listing: Listing::default(),
             tag_orders: Arc::default(),
             usage: Arc::default(),
-            promised: Arc::new(Lru::new(PROMISED_MAX)),
             gathered: Arc::new(Lru::new(GATHERED_MAX)),
             pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
         };
@@ -126,14 +123,8 @@ impl Views {
             usage: shared.usage.clone(),
             name_cache: shared.name_cache.clone(),
         });
-        let promised = shared.promised.clone();
         let reader = Arc::new(Reader {
-            resolver: Resolver {
-                local: local.clone(),
-                fetcher: fetcher.clone(),
-                mirror: mirror.clone(),
-                promised,
-            },
+            resolver: Resolver { local: local.clone(), fetcher: fetcher.clone(), mirror: mirror.clone() },
             read_ahead: Arc::new(ReadAhead::new(fetcher.clone())),
             gc: shared.upkeep.gc.clone(),
             pulls: pulls.clone(),
@@ -160,6 +151,7 @@ impl Views {
             scans: scans.clone(),
             holders: holders.clone(),
             history: shared.history.clone(),
+            indexes: shared.indexes.clone(),
             listing: shared.listing.clone(),
             tag_orders: shared.tag_orders.clone(),
             gathered: shared.gathered.clone(),

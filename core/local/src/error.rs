@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use dockless_meta::LedgerError;
 use dockless_meta::command::Rejection;
-use dockless_oci::{Digest, TooManyManifests};
+use dockless_oci::{Digest, Tag, TooManyManifests};
 use dockless_runtime::TaskLost;
 use dockless_spans::SpanError;
 use dockless_store::{StoreError, UploadStatus};
@@ -72,6 +72,14 @@ pub enum Error {
     BlobReferenced {
         /// The manifest.
         by: Digest,
+    },
+    /// A tagged index lists the manifest.
+    #[error("the image with the tag {tag} needs this manifest: delete that tag or its index {index} first")]
+    PlatformOfTag {
+        /// The index.
+        index: Digest,
+        /// One of its tags.
+        tag: Tag,
     },
     /// The content to delete is not in the registry. Only an external source, such as a container engine, has it.
     #[error(

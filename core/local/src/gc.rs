@@ -12,6 +12,7 @@
 
 pub mod bin;
 pub mod cached_image;
+mod due;
 pub mod eviction;
 mod files;
 pub mod forecast;
@@ -40,6 +41,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::RwLockWriteGuard;
 
+pub use self::due::{due_ms, untagged_for};
 use self::forecast::{Forecast, Space};
 use self::plan::Planned;
 use self::retention::Pruner;
@@ -273,14 +275,6 @@ impl GarbageCollector {
             return Ok(());
         }
         self.postpone_removal(repository, digest).await
-    }
-
-    /// Whether a push was recently told that this content exists. That push may still be running, and will not upload
-    /// the content.
-    pub fn is_promised(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        let now_ms = self.local.runtime.clock.unix_ms();
-        let pause_ms = millis(push_pause(&self.local.settings));
-        self.wanted.promised_at(repository, digest).is_some_and(|at_ms| at_ms + pause_ms > now_ms)
     }
 
     /// Whether one of `digests` was deleted from a repository so recently that a running push may have uploaded it
@@ -566,7 +560,9 @@ impl GarbageCollector {
         let since_ms = began_ms.saturating_sub(pause);
         self.wanted.renew(repository, since_ms, now_ms);
         let view = self.local.view()?;
-        for unused in view.unused_in(ReferenceKind::Blob, repository, PAGE)? {
+        let mut parts = view.unused_in(ReferenceKind::Blob, repository, PAGE)?;
+        parts.extend(view.unused_in(ReferenceKind::Manifest, repository, PAGE)?);
+        for unused in parts {
             if unused.cause == UnusedCause::Pushed && unused.since_ms >= since_ms {
                 self.wanted.want(repository, &unused.digest, now_ms);
             }
@@ -733,12 +729,12 @@ impl<'a> Run<'a> {
         let local = self.local;
         let uses = &self.gc.uses;
         let Unused { repository, digest, .. } = unused;
-        let is_due = self.is_due(unused, 0);
+        let is_due = self.is_due(unused, 0)?;
         if !is_due || unused.kind == ReferenceKind::Blob {
             return Ok(is_due);
         }
         let last_use = || uses.log.last_pull(&local.view()?, repository, digest);
-        if !self.is_due(unused, last_use()?) {
+        if !self.is_due(unused, last_use()?)? {
             return Ok(false);
         }
         // Do not wait for the answers of absent members if the image was deleted, or if it is a replaced object of the
@@ -750,8 +746,9 @@ impl<'a> Run<'a> {
         // Otherwise the manifest must have become due within the time for which the pulls on all members are known.
         let known_until_ms = self.inquiry.known_until_ms(uses, repository).await;
         let used_ms = last_use()?;
-        Ok(self.is_due(unused, used_ms)
-            && due_ms(&local.settings(), self.fetcher, unused, used_ms) <= Some(known_until_ms))
+        Ok(self.is_due(unused, used_ms)?
+            && due_ms(&local.view()?, &local.settings(), self.fetcher, unused, used_ms)?
+                <= Some(known_until_ms))
     }
 
     fn note_removed(&mut self, repository: RepositoryName, digest: Digest) -> Result<(), Error> {
@@ -764,10 +761,12 @@ impl<'a> Run<'a> {
 
     /// Whether the grace period is over and no push can rely on the content. `pulled_ms` is the time of the last pull,
     /// or 0 to ignore pulls.
-    fn is_due(&self, unused: &Unused, pulled_ms: u64) -> bool {
+    fn is_due(&self, unused: &Unused, pulled_ms: u64) -> Result<bool, Error> {
         let settings = &*self.local.settings();
         let pause_ms = millis(push_pause(settings));
-        let Some(due_ms) = due_ms(settings, self.fetcher, unused, pulled_ms) else { return false };
+        let Some(due_ms) = due_ms(&self.local.view()?, settings, self.fetcher, unused, pulled_ms)? else {
+            return Ok(false);
+        };
         // `Wait::None` skips the grace period, but not the time for which untagged manifests are kept.
         let has_only_grace_period =
             unused.kind == ReferenceKind::Blob || unused.cause == UnusedCause::Released;
@@ -781,7 +780,7 @@ impl<'a> Run<'a> {
             }
             _ => due_ms <= self.now_ms,
         };
-        has_waited_enough && !self.uploads.continues(&unused.repository, last_request_ms)
+        Ok(has_waited_enough && !self.uploads.continues(&unused.repository, last_request_ms))
     }
 
     /// Drops from `due` the content that pushes at other members rely on.
@@ -872,28 +871,6 @@ fn has_signature_tag(view: &View, repository: &RepositoryName, image: &Digest) -
         }
     }
     Ok(false)
-}
-
-/// When unused content is removed, in milliseconds since 1970; `None` if never.
-pub fn due_ms(
-    settings: &StorageSettings,
-    fetcher: &dyn Fetch,
-    unused: &Unused,
-    pulled_ms: u64,
-) -> Option<u64> {
-    let holds_signatures = settings.signature_repositories.contains(&unused.repository);
-    let wait = match (unused.kind, unused.cause) {
-        (ReferenceKind::Blob, _) | (_, UnusedCause::Released) => settings.gc_grace,
-        // Never remove a pushed manifest from a repository that is dedicated to signatures. The signed image is in
-        // another repository, and possibly on other members, so nothing here marks the signature as used.
-        (_, UnusedCause::Pushed) if holds_signatures && !fetcher.is_mirrored(&unused.repository) => {
-            return None;
-        }
-        (ReferenceKind::Manifest, UnusedCause::Pushed | UnusedCause::TagMoved) => {
-            settings.untagged_after(&unused.repository, fetcher.is_mirrored(&unused.repository))?
-        }
-    };
-    Some(unused.since_ms.max(pulled_ms) + millis(wait))
 }
 
 /// The difference between the wall clock and the monotonic clock.

@@ -12,6 +12,12 @@ use dockless_spans::IndexSettings;
 
 use crate::keep::Retention;
 
+/// How long a mirror keeps an untagged manifest that nobody pulls, and a bucket one that no object needs.
+const UNTAGGED_CACHE_KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// How long a build cache is kept after the next build has taken its tag. Builds that began earlier may still read it.
+const UNTAGGED_BUILD_CACHE_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+
 /// What a node accepts and keeps. The limits of uploads belong to the settings of the blob store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageSettings {
@@ -27,7 +33,7 @@ pub struct StorageSettings {
     /// `gc.grace`: how long unused content is kept, so that pushes which rely on it succeed.
     pub gc_grace: Duration,
     /// `gc.untagged_after`: how long a manifest is kept after it lost its tag, or was pushed or pulled without one;
-    /// `None` means for ever.
+    /// [`Duration::MAX`] means for ever. With `None`, images stay and only caches expire.
     pub gc_untagged_after: Option<Duration>,
     /// `gc.retention`: which tags are kept, by repository. Without a rule, all tags are kept.
     pub retention: Vec<Retention>,
@@ -62,7 +68,7 @@ impl Default for StorageSettings {
             upload_expires_after: Duration::from_secs(24 * 3600),
             uploads_max: dockless_store::Settings::default().uploads_max,
             gc_grace: Duration::from_secs(24 * 3600),
-            gc_untagged_after: Some(Duration::from_secs(30 * 24 * 3600)),
+            gc_untagged_after: None,
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
             retention: Vec::new(),
             shared_retention: Vec::new(),
@@ -88,9 +94,31 @@ pub struct ImmutableTags {
 
 impl StorageSettings {
     /// How long a repository keeps a manifest without a tag; `None` means for ever.
-    pub fn untagged_after(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<Duration> {
+    pub fn untagged_after(
+        &self,
+        repository: &RepositoryName,
+        is_mirrored: bool,
+        is_build_cache: bool,
+    ) -> Option<Duration> {
         let of_rule = self.retention_of(repository, is_mirrored).and_then(|rule| rule.keep.untagged_for);
-        of_rule.or(self.gc_untagged_after).filter(|time| *time != Duration::MAX)
+        let time =
+            of_rule.unwrap_or_else(|| self.untagged_without_rule(repository, is_mirrored, is_build_cache));
+        (time != Duration::MAX).then_some(time)
+    }
+
+    /// The only place that lets an image expire without a retention rule.
+    fn untagged_without_rule(
+        &self,
+        repository: &RepositoryName,
+        is_mirrored: bool,
+        is_build_cache: bool,
+    ) -> Duration {
+        match self.gc_untagged_after {
+            Some(time) => time,
+            None if is_mirrored || is_bucket(repository) => UNTAGGED_CACHE_KEPT_FOR,
+            None if is_build_cache => UNTAGGED_BUILD_CACHE_KEPT_FOR,
+            None => Duration::MAX,
+        }
     }
 
     /// Whether the repository can have immutable tags.
@@ -120,13 +148,14 @@ impl StorageSettings {
                 // A mirror needs a pattern with a literal first component, such as `docker.io/**`.
                 && (repositories.names_namespace() || !is_mirrored)
         };
-        let untagged_for = self.gc_untagged_after.unwrap_or(Duration::MAX);
+        let untagged_for = self.untagged_without_rule(repository, is_mirrored, false);
         let of_file = self.retention.iter().find(applies);
         let of_administrators = self.shared_retention.iter().find(applies);
         let mut of_owners = Vec::from_iter(self.owners_retention.iter().filter(applies).cloned());
         for rule in &mut of_owners {
-            // An owner cannot go below `gc.untagged_after`, because administrators have set that too.
-            rule.keep.untagged_for = rule.keep.untagged_for.map(|time| time.max(untagged_for));
+            // An owner cannot go below `gc.untagged_after`, because administrators have set that.
+            let shortest = self.gc_untagged_after.unwrap_or_default();
+            rule.keep.untagged_for = rule.keep.untagged_for.map(|time| time.max(shortest));
         }
 
         let mut rules = Vec::new();

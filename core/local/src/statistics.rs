@@ -68,7 +68,7 @@ impl Statistics {
         metrics.register("gc_freed_bytes", "Bytes of the files removed", self.freed_bytes.clone());
         metrics.register(
             "references_missing",
-            "References of accepted manifests to content that the repository did not hold",
+            "Platforms that accepted indexes listed and the repository did not hold",
             self.references_missing.clone(),
         );
         metrics.register(

@@ -72,6 +72,9 @@ pub trait Membership: Send + Sync {
     /// Whether all members are known to have this node's retention rules and immutable tags.
     fn shares_retention(&self) -> bool;
 
+    /// The name of another member whose configuration mirrors the repository.
+    fn other_mirror(&self, repository: &RepositoryName) -> Option<String>;
+
     /// Whether the cluster is known to operate without this node, because the node has not joined yet, is behind, or
     /// was removed.
     fn is_left_behind(&self) -> bool;

@@ -9,11 +9,11 @@ mod repository;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dockless_contents::{Contents, PullCounts};
+use dockless_contents::{Contents, PullCounts, TaggedIndex};
 use dockless_fetch::{Fetcher, RequestContext, Swept};
 use dockless_local::gc::GarbageCollector;
 use dockless_local::{Actor, Content, Error, Fetch, LocalStorage, NamesError, scan};
-use dockless_meta::command::{Command, TagCondition};
+use dockless_meta::command::{Command, PutManifest, TAGS_MAX, TagCondition};
 use dockless_meta::view::View;
 use dockless_meta::{Member, NameChange, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -40,7 +40,8 @@ impl Deleter {
     /// Deletes a tag, or a manifest with the tags that point to it.
     ///
     /// Fails with [`Error::TagChanged`] if the condition `only_if` is not met. Fails with [`Error::HeldElsewhere`] if
-    /// only a source has the tag or manifest, because the content of sources cannot be deleted from here.
+    /// only a source has the tag or manifest, because the content of sources cannot be deleted from here. Fails with
+    /// [`Error::PlatformOfTag`] if a tagged index lists the manifest.
     pub fn delete<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -57,14 +58,14 @@ impl Deleter {
                     let exists = self.local.view()?.manifest_head(&context.repository, digest)?.is_some();
                     Err(if exists { Error::TagChanged } else { Error::ManifestUnknown })
                 }
-                Reference::Digest(digest) => match self.delete_manifest(&context.repository, digest).await {
+                Reference::Digest(digest) => match self.delete_image(&context.repository, digest).await {
                     // If this node exchanges changes with others (`names` is set), another member may have the
                     // manifest. Fetch the manifest first, because the other nodes learn of a deletion only if this node
                     // has a copy to delete.
                     Err(Error::ManifestUnknown) if self.fetcher.names.0.is_some() => {
                         match self.fetcher.manifest_elsewhere(context, reference).await {
                             Ok((_, source)) if self.fetcher.sources.is_member(source) => {
-                                self.delete_manifest(&context.repository, digest).await
+                                self.delete_image(&context.repository, digest).await
                             }
                             _ => Err(Error::ManifestUnknown),
                         }
@@ -124,15 +125,56 @@ impl Deleter {
         digest: &'a Digest,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            self.local.writable()?;
-            // Fetch the latest changes first, because other nodes may have set tags that point to the manifest.
-            self.fetcher.names.refresh_list(repository).await?;
-            if self.local.unrecorded.moves_tag_from(&self.local.view()?, repository, digest) {
-                // The ledger would delete that tag with the manifest, and the deletion would win against the move.
-                return Err(NamesError::Unrecorded(Error::DiskFull).into());
-            }
+            self.refresh_tags(repository, digest).await?;
             self.delete_with_tags(repository, digest).await
         })
+    }
+
+    /// Like [`Deleter::delete_manifest`], but refuses to take a platform from a tagged index.
+    async fn delete_image(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        if self.fetcher.sources.is_mirrored(repository) {
+            return self.delete_manifest(repository, digest).await;
+        }
+        self.refresh_tags(repository, digest).await?;
+        let Some(record) = self.local.view()?.manifest_record(repository, digest)? else {
+            return self.delete_with_tags(repository, digest).await;
+        };
+        if let Some(index) = self.contents.tagged_index_of(repository, digest).await? {
+            return Err(self.refusal_by(repository, index));
+        }
+        let tags = self.local.view()?.tags_of(repository, digest, TAGS_MAX)?;
+        self.delete_with_tags(repository, digest).await?;
+        // No lock covers the members of a cluster, so an index may have been tagged since the check. Its push has seen
+        // the platform, which must therefore come back.
+        let Some(index) = self.contents.stored_tagged_index_of(repository, digest)? else { return Ok(()) };
+        let view = self.local.view()?;
+        let mut put = PutManifest::of(repository.clone(), record);
+        for tag in tags {
+            if view.tag(repository, &tag)?.is_none() {
+                put.tags.push(tag);
+            }
+        }
+        drop(view);
+        self.local.commit(put, false).await?;
+        Err(self.refusal_by(repository, index))
+    }
+
+    fn refusal_by(&self, repository: &RepositoryName, TaggedIndex { digest, tag }: TaggedIndex) -> Error {
+        if self.local.settings().is_immutable(repository, &tag) {
+            return Error::TagImmutable;
+        }
+        Error::PlatformOfTag { index: digest, tag }
+    }
+
+    /// Fetches the latest changes, because other nodes may have set tags that point to the manifest `digest`.
+    async fn refresh_tags(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        self.local.writable()?;
+        self.fetcher.names.refresh_list(repository).await?;
+        if self.local.unrecorded.moves_tag_from(&self.local.view()?, repository, digest) {
+            // The ledger would delete that tag with the manifest, and the deletion would win against the move.
+            return Err(NamesError::Unrecorded(Error::DiskFull).into());
+        }
+        Ok(())
     }
 
     /// Deletes a manifest with the tags that it has in the ledger. The caller has refreshed the tags.

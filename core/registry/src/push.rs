@@ -33,9 +33,6 @@ pub const TAGS_PER_PUT_MAX: usize = 100;
 /// Larger manifests are hashed and parsed on another thread. For smaller ones, the hand-off takes longer than the work.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum number of missing references in a log message.
-const MISSING_LOGGED_MAX: usize = 5;
-
 /// A request to push a manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PutRequest {
@@ -68,8 +65,7 @@ pub struct PutDone {
     pub tags: Vec<Tag>,
     /// Its subject, for the header `OCI-Subject`.
     pub subject: Option<Digest>,
-    /// The number of referenced blobs and manifests that are missing in the repository. Until they are pushed, pulls of
-    /// the image fail.
+    /// The number of platforms that an index lists and the repository lacks.
     pub missing: usize,
     /// Whether other members of a swarm have it too.
     pub copies: Copies,
@@ -117,8 +113,8 @@ impl Pusher {
         Ok(copies)
     }
 
-    /// Stores a manifest and its tags. Referenced content that only a source has is copied first. Missing content is
-    /// logged and counted, or refused if the settings say so. Pushing an existing manifest is no error.
+    /// Stores a manifest and its tags. Referenced content that only a source has is copied first. An image with missing
+    /// layers is refused. Pushing an existing manifest is no error.
     pub fn put_manifest<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -186,11 +182,14 @@ impl Pusher {
         let names: Vec<Reference> = tags.iter().cloned().map(Reference::Tag).collect();
         let _announced = self.fetcher.names.before_change(repository, names, Some(&digest)).await?;
         self.fetcher.adopt(context, &parsed.facts).await?;
-        self.replicas.store_skipped_layers(context, &digest, &parsed.facts).await?;
-        let missing = self.count_missing(repository, &digest, &parsed.facts).await?;
-        let subject = parsed.facts.subject.clone();
         let used: Vec<Digest> = parsed.facts.references.iter().map(|used| used.digest.clone()).collect();
         self.local.restore_lost(&used).await?;
+        self.require_layers(context, &digest, &parsed.facts).await?;
+        let missing = self.count_missing_platforms(repository, &digest, &parsed.facts).await?;
+        let subject = parsed.facts.subject.clone();
+        if !tags.is_empty() {
+            self.replicas.renew_platforms(repository, &parsed.facts).await?;
+        }
 
         // Write the manifest and its tags to the ledger.
         let mut changed_tags = Vec::new();
@@ -208,8 +207,7 @@ impl Pusher {
             tags: changed_tags,
             only_if: request.if_match,
             immutable_tags: tags.iter().all(|tag| self.local.settings().is_immutable(repository, tag)),
-            // If the image is complete, make the ledger check the references again, even where incomplete images are
-            // accepted. Otherwise a concurrent deletion could remove the image's blobs unnoticed.
+            // The ledger checks the references again, so that no concurrent deletion removes one unnoticed.
             require_references: missing == 0,
         };
         if pushed_ms.is_some() {
@@ -252,8 +250,8 @@ impl Pusher {
 
     /// Stores a manifest, and creates its tags with the earlier time `pushed_ms`.
     ///
-    /// A tag that already exists is moved with the current time instead. The image that loses the tag is then kept for
-    /// the full period `gc.untagged_after`.
+    /// A tag that already exists is moved with the current time instead. A rule for untagged images then
+    /// counts from now for the image that loses the tag.
     async fn commit_imported(&self, put: PutManifest, pushed_ms: u64) -> Result<(), Error> {
         let existing = self.local.view()?.manifest_head(&put.repository, &put.digest)?;
         let changes_type = existing.is_some_and(|existing| existing.media_type != put.media_type);
@@ -291,9 +289,23 @@ impl Pusher {
         self.local.runtime.blocking("manifest read", work).await?
     }
 
-    /// Counts and logs references to missing content. With `require_blobs`, the ledger checks the references instead,
-    /// because only the ledger can do so atomically.
-    async fn count_missing(
+    /// Refuses an image unless all its layers can be pulled. Every push and every new tag passes this.
+    async fn require_layers(
+        &self,
+        context: &RequestContext,
+        digest: &Digest,
+        facts: &ManifestFacts,
+    ) -> Result<(), Error> {
+        if self.local.view()?.member()?.is_some() {
+            return self.replicas.store_layers(context, digest, facts).await;
+        }
+        let missing = self.reader.missing_layers(context, digest, facts).await?;
+        if missing.is_empty() { Ok(()) } else { Err(Error::ManifestBlobUnknown(missing)) }
+    }
+
+    /// Counts the platforms that an index lacks. With `require_blobs` the result is 0, so that the ledger refuses such an
+    /// index.
+    async fn count_missing_platforms(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -306,20 +318,15 @@ impl Pusher {
         if missing.is_empty() {
             return Ok(0);
         }
-        // Refuse the manifest if the client was told that a missing blob exists, or if the content was just deleted: in
-        // those cases, the client does not mean to push an incomplete image.
-        let was_skipped = |(digest, kind): &(Digest, ReferenceKind)| {
-            *kind == ReferenceKind::Blob && self.gc.is_promised(repository, digest)
-        };
-        let digests: Vec<Digest> = missing.iter().map(|(digest, _)| digest.clone()).collect();
-        if missing.iter().any(was_skipped) || self.was_just_deleted(repository, &digests).await? {
+        let lacks_blob = missing.iter().any(|(_, kind)| *kind == ReferenceKind::Blob);
+        let digests: Vec<Digest> = missing.into_iter().map(|(digest, _)| digest).collect();
+        // A client whose platform was deleted during the push does not mean to leave it out.
+        if lacks_blob || self.was_just_deleted(repository, &digests).await? {
             return Err(Error::ManifestBlobUnknown(digests));
         }
-        self.local.statistics.references_missing.inc_by(missing.len() as u64);
-        let first: Vec<&str> =
-            missing.iter().take(MISSING_LOGGED_MAX).map(|(digest, _)| digest.as_str()).collect();
-        tracing::info!(%repository, %digest, count = missing.len(), first = %first.join(","), "a pushed manifest references missing content; pulls fail until that is pushed");
-        Ok(missing.len())
+        self.local.statistics.references_missing.inc_by(digests.len() as u64);
+        tracing::info!(%repository, %digest, count = digests.len(), first = %digests[0], "a pushed index lacks platforms; their pulls fail until they are pushed");
+        Ok(digests.len())
     }
 
     async fn was_just_deleted(&self, repository: &RepositoryName, digests: &[Digest]) -> Result<bool, Error> {
@@ -421,20 +428,18 @@ impl Pusher {
             let context = RequestContext::by_owner(repository);
             self.reader.copy_manifest_of_members(&context, digest).await?;
             let facts = self.local.view()?.facts(repository, digest)?.unwrap_or_default();
-            self.replicas.store_skipped_layers(&context, digest, &facts).await?;
-            // Refuse a manifest whose blobs are gone. A member that has pulled only the manifest still has it after the
-            // other members have garbage-collected the image.
-            if self.local.view()?.member()?.is_some()
-                && !self.reader.is_known_as_pushed(repository, digest)?
-                && self
-                    .local
-                    .missing_references(repository, &facts)
-                    .await?
-                    .iter()
-                    .any(|(_, kind)| *kind == ReferenceKind::Blob)
-            {
-                return Err(Error::ManifestUnknown);
+            match self.require_layers(&context, digest, &facts).await {
+                // A member that has pulled only the manifest still has it after the other members have collected the
+                // image.
+                Err(Error::ManifestBlobUnknown(_))
+                    if self.local.view()?.member()?.is_some()
+                        && !self.reader.is_known_as_pushed(repository, digest)? =>
+                {
+                    return Err(Error::ManifestUnknown);
+                }
+                required => required?,
             }
+            self.replicas.renew_platforms(repository, &facts).await?;
             let immutable = self.local.settings().is_immutable(repository, tag);
             if let Some(cluster) = self.local.membership()
                 && immutable

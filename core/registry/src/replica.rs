@@ -7,22 +7,19 @@
 pub(crate) mod copies;
 pub(crate) mod links;
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use dockless_contents::Reader;
 use dockless_fetch::{Fetcher, RequestContext};
 use dockless_local::gc::GarbageCollector;
 use dockless_local::gc::eviction::{Evictor, ReplicaHolders};
-use dockless_local::{Error, LocalStorage};
+use dockless_local::{Error, LocalStorage, is_bucket};
 use dockless_meta::{Command, Member, NameChange, Stamp, View};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
-use dockless_oci::{Digest, ImageWalk, Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use dockless_store::{ChainList, Sharing};
-
-/// The maximum number of blobs that a pushed image may lack. Each missing blob costs a request to all members.
-const MISSING_MAX: usize = 1_000;
+use futures_util::future::try_join_all;
 
 /// Copies content from other nodes, and removes local copies that are no longer needed.
 pub struct Replicas {
@@ -60,56 +57,55 @@ impl Replicas {
         })
     }
 
-    /// Copies the layers that the client did not upload to this node. A member of a swarm calls this before it accepts
-    /// a manifest. For an index, the layers of all its platforms are included.
+    /// Stores all layers of an image on this member of a swarm, also those that the client did not upload here. For an
+    /// index, the layers of its platforms are included.
     ///
-    /// Fails if a layer cannot be copied although the client had reason to believe that the registry has it.
-    pub(crate) async fn store_skipped_layers(
+    /// Fails with [`Error::ManifestBlobUnknown`] if no member has one of them.
+    pub(crate) async fn store_layers(
         &self,
         context: &RequestContext,
         manifest: &Digest,
         facts: &ManifestFacts,
     ) -> Result<(), Error> {
-        if self.local.view()?.member()?.is_none() {
-            return Ok(());
-        }
         let repository = &context.repository;
-        let mut walk = ImageWalk::new(manifest.clone());
-        let mut layers = BTreeSet::new();
-        let mut missing = 0;
-        while let Some(part) = walk.next() {
-            let stored = self.local.view()?.facts(repository, &part)?.unwrap_or_default();
-            let references = if part == *manifest { &facts.references } else { &stored.references };
-            walk.add_entries(references);
-            let blobs = references
-                .iter()
-                .filter(|reference| reference.kind == ReferenceKind::Blob && !reference.foreign);
-            layers.extend(blobs.map(|blob| blob.digest.clone()));
-        }
-        walk.check()?;
-        for digest in layers {
+        for digest in self.reader.layers_of(repository, manifest, facts)? {
             match self.replicate_blob(context, &digest).await {
                 Ok(()) => continue,
-                Err(Error::BlobUnknown | Error::Denied(_)) => missing += 1,
+                Err(Error::BlobUnknown | Error::Denied(_)) => {}
                 Err(error) => return Err(error),
             }
             let is_linked = self.local.view()?.blob(repository, &digest)?.is_some();
             if is_linked {
-                // Mark the blob as missing, so that the client's next attempt uploads it.
                 self.local.note_missing(&digest);
             }
             self.fetcher.confirm_absent(repository, Some(&Reference::Digest(digest.clone()))).await?;
-            // A blob was promised if a client was told that it exists while only a source had it.
-            let is_promised = self.reader.was_promised(repository, &digest);
-            if is_linked || is_promised || missing > MISSING_MAX {
-                return Err(Error::ManifestBlobUnknown(vec![digest]));
-            }
             // Behind a load balancer or a guest, the requests of one push may have reached several members.
-            if let Some(others) = &self.fetcher.names.0 {
+            if !is_linked && let Some(others) = &self.fetcher.names.0 {
                 others.confirm_not_uploaded(repository, &digest)?;
             }
+            return Err(Error::ManifestBlobUnknown(vec![digest]));
         }
         Ok(())
+    }
+
+    /// In a swarm, [renews](Replicas::renew_push) the platforms of an index that gets a tag.
+    pub(crate) async fn renew_platforms(
+        &self,
+        repository: &RepositoryName,
+        facts: &ManifestFacts,
+    ) -> Result<(), Error> {
+        let view = self.local.view()?;
+        if view.member()?.is_none() || is_bucket(repository) {
+            return Ok(());
+        }
+        let mut renewals = Vec::new();
+        for platform in facts.references.iter().filter(|one| one.kind == ReferenceKind::Manifest) {
+            if view.manifest_head(repository, &platform.digest)?.is_some() {
+                renewals.push(self.renew_push(repository, &platform.digest));
+            }
+        }
+        drop(view);
+        try_join_all(renewals).await.map(drop)
     }
 
     /// In a swarm, records a newly tagged manifest as pushed now. Otherwise an earlier deletion that this member does
@@ -178,7 +174,7 @@ impl Replicas {
             // Take the file's lock: the garbage collector may be about to remove a file that was linked again a moment
             // ago.
             let _file_lock = self.local.file_lock(digest).read().await;
-            let is_held = !self.local.is_missing(digest) && self.local.blobs.open(digest).await?.is_some();
+            let is_held = self.local.has_file(digest).await?;
             if is_held && self.local.blobs.sharing(digest) == Sharing::Stored {
                 // Mark the blob as present, because another member may have repaired the file in shared storage.
                 self.local.note_present(digest);

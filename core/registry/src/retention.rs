@@ -240,10 +240,14 @@ impl RetentionRules {
         Ok(Some(Deletion { digest: digest.clone(), at_ms: *at_ms, has_retention, is_guessed }))
     }
 
-    /// How long a repository keeps a manifest without a tag; `None` means for ever.
-    #[must_use]
-    pub fn untagged_after(&self, repository: &RepositoryName) -> Option<Duration> {
-        self.local.settings().untagged_after(repository, self.fetcher.sources.is_mirrored(repository))
+    /// How long a manifest is kept without a tag; `None` means for ever.
+    pub fn untagged_after(
+        &self,
+        repository: &RepositoryName,
+        manifest: &Digest,
+    ) -> Result<Option<Duration>, Error> {
+        let (view, settings) = (self.local.view()?, self.local.settings());
+        dockless_local::gc::untagged_for(&view, &settings, &*self.fetcher, repository, manifest)
     }
 
     /// Sets the peers with which this node exchanges uses. Only the first call has an effect.

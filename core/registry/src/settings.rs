@@ -18,7 +18,7 @@ use crate::layer_urls::LayerUrls;
 pub struct Settings {
     /// The settings for storage, such as quotas and retention.
     pub storage: StorageSettings,
-    /// `manifests.require_blobs`: whether manifests are refused if referenced content is missing.
+    /// `manifests.require_blobs`: whether an index is refused if platforms are missing.
     pub require_blobs: bool,
     /// `manifests.bytes_max`: the maximum size of a manifest in bytes; the default of 4 MiB is also the maximum.
     pub manifest_bytes_max: usize,

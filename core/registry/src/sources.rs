@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use dockless_fetch::{STATUS_MAX, Source, SourceKind, SourceReport};
 use dockless_local::Error;
+use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::BoxFuture;
 
@@ -23,6 +24,11 @@ impl Registry {
     /// Whether this node or another member of its swarm mirrors the repository.
     pub fn is_mirrored_by_any(&self, repository: &RepositoryName) -> bool {
         self.is_mirrored(repository) || !self.fetcher.other_mirrors(repository).is_empty()
+    }
+
+    /// The other members of the swarm that mirror the repository.
+    pub fn other_mirrors(&self, repository: &RepositoryName) -> Vec<NodeId> {
+        self.fetcher.other_mirrors(repository)
     }
 
     /// Whether an upstream registry can probably send the repository's content, so that there is no need to wait for
@@ -91,10 +97,16 @@ impl Registry {
                 "{repository} is read-only: push to {encrypted}, or delete there"
             )));
         }
-        let place = match self.fetcher.other_mirrors(repository).first() {
-            _ if self.is_mirrored(repository) => String::new(),
-            Some(member) => format!(" on the member {:.8}", member.to_string()),
-            None => return Ok(()),
+        let place = if self.is_mirrored(repository) {
+            String::new()
+        } else if let Some(member) = self.other_mirrors(repository).first() {
+            format!(" on the member {:.8}", member.to_string())
+        } else if let Some(member) =
+            self.local.membership().and_then(|cluster| cluster.other_mirror(repository))
+        {
+            format!(" on the member {member}")
+        } else {
+            return Ok(());
         };
         Err(Error::Denied(format!("{repository} mirrors another registry{place}: push to that registry")))
     }

@@ -48,6 +48,12 @@ pub trait BlobStore: Send + Sync {
     /// Opens a blob, if it exists, without reading it.
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError>;
 
+    /// The size that the file or object of a blob has now, if it exists. Cheaper than [`BlobStore::open`], which may also
+    /// return a file that readers keep open after its removal.
+    async fn size(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        Ok(self.open(digest).await?.map(|blob| blob.size))
+    }
+
     /// Whether the file of a blob has readers, so that deleting it would free no space yet.
     fn is_open(&self, _digest: &Digest) -> bool {
         false

@@ -359,6 +359,16 @@ impl BucketStore {
         }
     }
 
+    /// The size of a blob's object, with one request.
+    async fn object_size(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        match self.access_for(digest)? {
+            Some(access) if digest.algorithm() == Algorithm::Sha256 => {
+                self.outage.interrupt(access.size(digest)).await
+            }
+            _ => Ok(None),
+        }
+    }
+
     /// Serialises changes of one blob.
     async fn lock(&self, digest: &Digest) -> tokio::sync::MutexGuard<'_, ()> {
         // Choose the lock by the second and third byte of the digest. The blobs of one batch of deletions have the same
@@ -852,6 +862,22 @@ impl BlobStore for BucketStore {
         }
         // Try the disk again: the blob may have been moved there from the bucket between the two lookups.
         self.access.disk.open(digest).await
+    }
+
+    /// Looks in the same order as [`BucketStore::open`].
+    async fn size(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        if self.sharing(digest) == Sharing::Stored
+            && let Some(size) = self.object_size(digest).await?
+        {
+            return Ok(Some(size));
+        }
+        if let Some(size) = self.access.disk.size(digest).await? {
+            return Ok(Some(size));
+        }
+        if let Some(size) = self.object_size(digest).await? {
+            return Ok(Some(size));
+        }
+        self.access.disk.size(digest).await
     }
 
     fn sharing(&self, digest: &Digest) -> Sharing {

@@ -192,6 +192,19 @@ impl BlobStore for FilesystemStore {
         Ok(file.map(|file| Blob::new(file.size, Arc::new(Reader::new(self.files.clone(), file)))))
     }
 
+    async fn size(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        let path = self.context.layout.blob(digest);
+        if let Some(size) = self.context.disk().cached_size(&path) {
+            return Ok(Some(size));
+        }
+        let disk = self.context.runtime.disk.clone();
+        match self.context.runtime.blocking("look for a blob", move || disk.stat(&path)).await? {
+            Ok(stat) => Ok(Some(stat.size)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     fn is_open(&self, digest: &Digest) -> bool {
         self.files.is_open(digest)
     }

@@ -227,6 +227,10 @@ impl BlobStore for SharedUploads {
         self.local.open(digest).await
     }
 
+    async fn size(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
+        self.local.size(digest).await
+    }
+
     fn is_open(&self, digest: &Digest) -> bool {
         self.local.is_open(digest)
     }

@@ -191,7 +191,7 @@ impl Engine {
         };
         match self.registry()?.put_own_manifest(&RequestContext::by_owner(&name.repository), request).await {
             Ok(done) if done.missing == 0 => Ok(done.digest),
-            Ok(_) => Err(Error::Unavailable(format!(
+            Ok(_) | Err(RegistryError::ManifestBlobUnknown(_)) => Err(Error::Unavailable(format!(
                 "parts of {name} were deleted while it was made: remove it and try again"
             ))),
             Err(RegistryError::TagChanged | RegistryError::TagImmutable) => {

@@ -83,6 +83,9 @@ pub struct Policy {
     /// The retention rules. Like the quotas, they are only compared between members.
     pub(crate) retention: Vec<Value>,
     quotas: Vec<Value>,
+    /// The upstreams of the member's configuration that it mirrors.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) upstreams: Vec<String>,
     /// A hash of all registry settings in the member's configuration; `None` if the member has not announced one.
     pub(crate) rules: Option<u64>,
 }
@@ -102,7 +105,8 @@ impl From<&dockless_registry::StorageSettings> for Policy {
         Self {
             immutable,
             grace: settings.gc_grace,
-            untagged_after: settings.gc_untagged_after,
+            untagged_after: settings.gc_untagged_after.filter(|time| *time != Duration::MAX),
+            upstreams: Vec::new(),
             untagged_rules: untagged_rules.collect(),
             retention: retention.collect(),
             quotas: quotas.collect(),

@@ -19,6 +19,27 @@ impl Cluster {
     /// configuration.
     pub fn announce_rules(&self, mut policy: Policy, hash: u64) {
         policy.rules = Some(hash);
+        policy.upstreams.clone_from(&self.policy.read().upstreams);
+        self.announce(policy);
+    }
+
+    /// Announces the upstreams of this node's configuration that it mirrors, so that no member accepts pushes below their
+    /// names.
+    pub fn announce_upstreams(&self, upstreams: Vec<String>) {
+        let mut policy = self.policy.read().clone();
+        if policy.upstreams != upstreams {
+            policy.upstreams = upstreams;
+            self.announce(policy);
+        }
+    }
+
+    /// Whether this node is in a cluster that has further members.
+    #[must_use]
+    pub fn has_other_members(&self) -> bool {
+        self.member().is_some_and(|member| !member.others().is_empty())
+    }
+
+    fn announce(&self, policy: Policy) {
         *self.policy.write() = policy.clone();
         if let Some(member) = self.member() {
             *member.profile.lock() = Arc::new(Profile::new(policy));

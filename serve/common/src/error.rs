@@ -132,7 +132,7 @@ impl From<Error> for ApiError {
             Error::TooManyTags { .. } => (Status::URI_TOO_LONG, Code::TagInvalid),
             // The status that the specification defines for an impossible deletion. Its conformance suite rejects
             // `400`.
-            Error::BlobReferenced { by } => {
+            Error::BlobReferenced { by } | Error::PlatformOfTag { index: by, .. } => {
                 return Self::about(Status::METHOD_NOT_ALLOWED, Code::Unsupported, message, by.as_str())
                     .with(header::ALLOW, "GET, HEAD");
             }
@@ -184,7 +184,9 @@ impl ApiError {
     fn missing_blobs(missing: &[dockless_oci::Digest]) -> Self {
         let errors = missing.iter().take(reply::ERRORS_MAX).map(|digest| ErrorEntry {
             code: ErrorCode::ManifestBlobUnknown,
-            message: "the manifest references content that the repository does not hold".to_owned(),
+            message:
+                "the manifest references content that the repository does not hold: push the whole image"
+                    .to_owned(),
             detail: Some(serde_json::json!({ "digest": digest.as_str() })),
         });
         let body = ErrorBody { errors: errors.collect() };

@@ -70,8 +70,17 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         // The tag may have moved elsewhere, and a rollback that the client skipped would be lost. Other programs use
         // crane's library to look tags up, so they get the answer.
         let is_crane = call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("crane"));
-        if is_push && doubt.is_some() && (call.is_from_engine() || is_crane) {
+        let is_pusher = call.is_from_engine() || is_crane;
+        if is_push && doubt.is_some() && is_pusher {
             return Err(Error::ManifestUnknown.into());
+        }
+        // These clients send nothing if the manifest exists, so their push would not repair a lost layer.
+        if is_push {
+            match call.registry.resolver().lacks_layers(&call.context(repository), &head.digest).await {
+                Ok(false) => {}
+                Err(_) if !is_pusher && matches!(reference, Reference::Tag(_)) => {}
+                Ok(true) | Err(_) => return Err(Error::ManifestUnknown.into()),
+            }
         }
         let response = conditions::not_modified(call, &head.digest).unwrap_or_else(|| {
             let mut response = reply::empty(StatusCode::OK);
@@ -261,7 +270,7 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
     if done.missing > 0 {
         // The form of RFC 7234, section 5.5, without a date, as the specification's "Warnings" requires.
         let text =
-            format!("299 - \"{} of its references are not in {repository}: push them too\"", done.missing);
+            format!("299 - \"{} of its platforms are not in {repository}: push them too\"", done.missing);
         reply::set(response.headers_mut(), header::WARNING, &text);
     }
     if done.copies == Copies::OnlyHere {

@@ -144,9 +144,10 @@ impl Storage {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Option<u64>, SourceError> {
-        match self.files.size(&layer_link(repository, digest)).await? {
-            Some(_) => self.files.size(&blob_path(digest)).await,
-            None => Ok(None),
+        if self.files.size(&layer_link(repository, digest)).await?.is_none() {
+            return Ok(None);
         }
+        // A crash can leave an empty file. It counts as missing, so that a push uploads the layer.
+        Ok(self.files.size(&blob_path(digest)).await?.filter(|size| digest.allows_size(*size)))
     }
 }

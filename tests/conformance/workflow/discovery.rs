@@ -3,7 +3,7 @@
 use dockless_oci::media_type::{OCI_INDEX, OCI_MANIFEST};
 use dockless_oci::{Algorithm, Digest};
 use dockless_testkit::image::index;
-use dockless_testkit::{Client, Content, ImageBuilder};
+use dockless_testkit::{Client, Content, Image, ImageBuilder};
 use serde_json::{Value, json};
 
 use super::image;
@@ -94,7 +94,7 @@ async fn fixture(client: &Client) -> Fixture {
         }
         let referrer = builder.subject(&subject.manifest).build();
         referrers.push((referrer.manifest.digest.clone(), kind));
-        push(client, &referrer.manifest, &subject.manifest).await;
+        push_with_blobs(client, &referrer, &subject.manifest).await;
     }
     let members = json!({
         "artifactType": "application/vnd.food.stand",
@@ -105,8 +105,15 @@ async fn fixture(client: &Client) -> Fixture {
     referrers.push((list.digest.clone(), "application/vnd.food.stand"));
     push(client, &list, &subject.manifest).await;
     let orphan = by_type(15, TYPE_A).subject(&missing).build();
-    push(client, &orphan.manifest, &missing).await;
+    push_with_blobs(client, &orphan, &missing).await;
     Fixture { subject: subject.manifest, missing, referrers }
+}
+
+async fn push_with_blobs(client: &Client, referrer: &Image, subject: &Content) {
+    for blob in referrer.blobs() {
+        client.push_blob(REPO, blob).await;
+    }
+    push(client, &referrer.manifest, subject).await;
 }
 
 async fn push(client: &Client, referrer: &Content, subject: &Content) {

@@ -31,6 +31,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "lazy::files_are_listed_and_read_in_every_compression",
         "limits::a_user_with_many_uploads_is_refused_alone_until_the_operator_cancels_them",
         "listing::the_examples_of_the_manual_find_what_it_says",
+        "losses::a_lost_or_empty_layer_is_absent_for_every_way_to_push",
         "metrics::every_metric_of_the_dashboard_and_the_alerts_moves",
         "mirror::all_spellings_work_also_when_the_upstream_is_down",
         "names::a_short_name_works_at_a_member_without_the_upstream",

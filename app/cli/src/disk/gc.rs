@@ -22,8 +22,8 @@ const DATES_MAX: usize = 3;
 #[derive(Args)]
 #[command(after_help = "\
 A node also collects garbage automatically, without blocking pushes or pulls. It
-deletes unreferenced content after a day (`gc.grace`), and unused untagged
-manifests after 30 days (`gc.untagged_after`).")]
+removes deleted and unreferenced content after a day (`gc.grace`). Images that
+have lost their tag to another one stay, unless `gc.untagged_after` is set.")]
 pub(crate) struct Gc {
     /// Do not wait for `gc.grace`; content of running uploads and pushes is kept
     #[arg(long, conflicts_with = "dry_run")]

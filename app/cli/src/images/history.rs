@@ -14,7 +14,7 @@ use crate::terminal::output::{self, Table};
 /// `dockless history REPOSITORY:TAG`.
 #[derive(Args)]
 #[command(after_help = "\
-An image is listed until garbage collection removes it (`gc.untagged_after`).
+An image is listed until it is deleted, or a rule removes it.
 To go back to one, also after the tag was deleted:
 
   dockless tag you/app@sha256:... 1")]

@@ -73,7 +73,6 @@ impl<'a> Translation<'a> {
     pub(crate) fn adopt_defaults(&mut self) {
         let platforms = self.values.list("validation.manifests.indexes.platforms");
         self.set("manifests.require_blobs", platforms.iter().all(|which| which.eq_ignore_ascii_case("all")));
-        self.set("gc.untagged_after", "never");
     }
 
     /// Sets a key, unless the user has set it or its file.

@@ -243,7 +243,6 @@ The image reads the file that its command names, or else `REGISTRY_CONFIGURATION
 - An unknown kind of `auth` or `storage` stops the start. Any other key of the file that is not listed gets a warning.
 - A variable that is no key, such as `REGISTRY_PORT`, is ignored.
 - With `auth` and without `http.tls`, the node speaks only plain HTTP.
-- `gc.untagged_after` is `never`, because distribution keeps images without a tag.
 
 | key | effect |
 | --- | --- |

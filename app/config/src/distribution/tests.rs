@@ -58,10 +58,7 @@ fn the_default_file_keeps_what_distribution_guarantees() {
     assert_eq!(settings.listen, ["0.0.0.0:5000", "[::]:5000"]);
     assert_eq!(settings.data.as_deref(), Some(Path::new("/var/lib/registry/dockless")));
     assert_eq!(settings.distribution.barred().iter().collect::<Vec<_>>(), [Action::Delete]);
-    assert_eq!(
-        [value(&settings, "gc.untagged_after"), value(&settings, "manifests.require_blobs")],
-        ["\"never\"", "true"]
-    );
+    assert_eq!(value(&settings, "manifests.require_blobs"), "true");
     let [warning] = &settings.distribution.warnings[..] else {
         panic!("{:?}", settings.distribution.warnings)
     };

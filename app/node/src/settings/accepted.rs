@@ -1,19 +1,19 @@
-//! Decides which upstreams of the ledger a member of a swarm uses.
+//! Decides which upstreams a node uses: none whose name has images of this registry, because a cache can lose them.
 //!
-//! The member that adds an upstream cannot see the repositories of members that are away or do not share them, so each
-//! member checks its own. It checks a name only once, because afterwards it has a cache there. The file `keys/upstreams`
-//! has the accepted names, one on each line.
+//! A name is checked only until it is accepted, because afterwards it has a cache. The file `keys/upstreams` has a line
+//! for each accepted name. If the upstream was removed since, the line goes on with its [`Removal`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use dockless_config::failure::Failure;
-use dockless_meta::{LedgerError, NodeId, View};
+use dockless_meta::{Ledger, LedgerError, NodeId, UnusedCause, View};
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::signature_subject;
-use dockless_runtime::Disk;
+use dockless_registry::{InternalRegistry, signature_subject};
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+use dockless_runtime::{Disk, Runtime};
 
 use super::loaded::Loaded;
 use super::state::InForce;
@@ -26,73 +26,134 @@ const FILE_BYTES_MAX: usize = 4 << 20;
 /// The number of rows that are read from the ledger at once.
 const PAGE: usize = 1_000;
 
-/// The names of the upstreams that this node uses.
+/// The accepted names, with the removal of those that are no longer configured.
+type Record = BTreeMap<String, Option<Removal>>;
+
+/// Tells the cache that a removed upstream has left from later pushes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Removal {
+    /// Milliseconds since 1970.
+    at_ms: u64,
+    /// The number of manifests below the name at that time. An import adds some with earlier times.
+    manifests: u64,
+}
+
+/// The upstreams that this node uses, or has used.
 pub(super) struct AcceptedUpstreams {
     keys: PathBuf,
     /// `None` at a start without the file. The last run has then used all upstreams.
-    names: Option<BTreeSet<String>>,
+    record: Option<Record>,
     /// What the file has, if it exists.
-    saved: Option<BTreeSet<String>>,
+    saved: Option<Record>,
+    /// Whether the node had the ledger of a cluster at the last update.
+    was_replicated: Option<bool>,
+}
+
+/// What the decision needs of a node.
+pub(super) struct Node<'a> {
+    pub(super) runtime: &'a Runtime,
+    pub(super) ledger: &'a dyn Ledger,
+    /// Tells what other members mirror. `None` while the node starts.
+    pub(super) registry: Option<&'a InternalRegistry>,
+    /// Whether the node is in a cluster that has further members.
+    pub(super) has_other_members: bool,
 }
 
 impl AcceptedUpstreams {
     pub(super) fn read(disk: &dyn Disk, keys: &Path) -> Result<Self, Failure> {
         let path = keys.join(FILE);
-        let saved: Option<BTreeSet<String>> = match read_file(disk, &path, FILE_BYTES_MAX) {
-            Ok(bytes) => Some(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()),
+        let entry = |line: &str| {
+            let mut words = line.split(' ');
+            let name = words.next().unwrap_or_default().to_owned();
+            let mut numbers = words.map(|word| word.parse().unwrap_or(0));
+            (name, numbers.next().map(|at_ms| Removal { at_ms, manifests: numbers.next().unwrap_or(0) }))
+        };
+        let saved: Option<Record> = match read_file(disk, &path, FILE_BYTES_MAX) {
+            Ok(bytes) => Some(String::from_utf8_lossy(&bytes).lines().map(entry).collect()),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(Failure::failed(format!("cannot read `{}`: {error}", path.display()))),
         };
-        Ok(Self { keys: keys.to_owned(), names: saved.clone(), saved })
+        Ok(Self { keys: keys.to_owned(), record: saved.clone(), saved, was_replicated: None })
     }
 
-    /// Leaves out the new upstreams of the ledger that would take over pushed images; returns a message for each. Blocks.
-    pub(super) fn update(
-        &mut self,
-        disk: &dyn Disk,
-        view: &Result<View, LedgerError>,
-        in_force: &mut InForce,
-    ) -> Vec<String> {
-        let (mut names, mut problems) = (names_of(&in_force.file), Vec::new());
+    /// Whether the node has entered a cluster since the last update, and so has another ledger.
+    pub(super) fn has_new_ledger(&self, ledger: &dyn Ledger) -> bool {
+        self.was_replicated == Some(false) && ledger.is_replicated()
+    }
+
+    /// Leaves out the new upstreams that would take over images of this registry; returns a message for each. Blocks.
+    pub(super) fn update(&mut self, node: &Node<'_>, in_force: &mut InForce) -> Vec<String> {
+        let of_file = names_of(&in_force.file);
+        let configured = &of_file | &names_of(&in_force.shared);
+        let in_use = |name: &String| (name.clone(), None);
+        let mut record = self.record.take().unwrap_or_else(|| configured.iter().map(in_use).collect());
+        // The first member brings its own repositories into the cluster. One that joins finds others there, and cannot
+        // read them until it is admitted.
+        let is_admitted = !matches!(node.ledger.view(), Err(LedgerError::Unavailable(_)));
+        let is_joining = match self.was_replicated {
+            None => self.saved.is_none() && !is_admitted,
+            Some(_) => self.has_new_ledger(node.ledger) && (node.has_other_members || !is_admitted),
+        };
+        if is_joining {
+            record.clear();
+        }
+        self.was_replicated = Some(node.ledger.is_replicated() && (is_admitted || !is_joining));
+        for (name, removal) in &mut record {
+            if removal.is_none()
+                && !configured.contains(name)
+                && let Ok(manifests) = node.ledger.view().and_then(|view| manifests_below(&view, name))
+            {
+                *removal = Some(Removal { at_ms: node.runtime.clock.unix_ms(), manifests });
+            }
+        }
+
+        let mut problems = Vec::new();
         in_force.left_out.clear();
-        for name in &names_of(&in_force.shared) - &names {
-            let pushed = match view {
-                _ if self.names.as_ref().is_none_or(|known| known.contains(&name)) => Ok(None),
-                Ok(view) => pushed_below(view, &name).map_err(|error| error.to_string()),
-                Err(error) => Err(error.to_string()),
+        for name in configured {
+            let pushed = match record.get(&name) {
+                Some(None) => continue,
+                // An agent has only caches.
+                _ if in_force.file.settings.agent.is_on() => Ok(None),
+                known => {
+                    let is_in_file = of_file.contains(&name);
+                    // A member that was just admitted has the cluster's state.
+                    let caught_up = if is_in_file && !is_joining { node.check_caught_up() } else { Ok(()) };
+                    caught_up.and_then(|()| node.pushed_below(&name, is_in_file, known.copied().flatten()))
+                }
             };
             let why = match pushed {
                 Ok(None) => {
-                    names.insert(name);
+                    record.insert(name, None);
                     continue;
                 }
                 Ok(Some(repository)) => format!(
                     "it would turn pushed repositories such as {repository} into a cache, whose images can be evicted; \
                      give it another name with `address = \"NAME=URL\"`, or remove it until they are moved or deleted"
                 ),
-                Err(error) => {
-                    format!("the repositories below its name cannot be read ({error}); restart the node")
-                }
+                Err(error) => format!("the repositories below its name are not known yet ({error})"),
             };
-            problems.push(format!("the upstream `{name}` in the ledger is left out on this node: {why}"));
+            problems.push(format!("the upstream `{name}` is left out on this node: {why}"));
             in_force.left_out.push(name);
         }
-        let is_member = view.as_ref().is_ok_and(|view| matches!(view.member(), Ok(Some(_))));
-        if self.saved.as_ref().map_or(is_member, |saved| *saved != names) {
-            self.save(disk, &names);
+        if self.saved.as_ref() != Some(&record) {
+            self.save(&*node.runtime.disk, &record);
         }
-        self.names = Some(names);
+        self.record = Some(record);
         problems
     }
 
     /// A failure is only logged, so that a node with a full disk starts.
-    fn save(&mut self, disk: &dyn Disk, names: &BTreeSet<String>) {
+    fn save(&mut self, disk: &dyn Disk, record: &Record) {
         let path = self.keys.join(FILE);
-        let text: String = names.iter().flat_map(|name| [name.as_str(), "\n"]).collect();
+        let line = |(name, removal): (&String, &Option<Removal>)| match removal {
+            Some(Removal { at_ms, manifests }) => format!("{name} {at_ms} {manifests}\n"),
+            None => format!("{name}\n"),
+        };
+        let text: String = record.iter().map(line).collect();
         let written = create_dir_durable(disk, &self.keys)
             .and_then(|()| write_file_durable(disk, &path, text.as_bytes(), true));
         match written {
-            Ok(()) => self.saved = Some(names.clone()),
+            Ok(()) => self.saved = Some(record.clone()),
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "cannot record the upstreams in use")
             }
@@ -100,33 +161,111 @@ impl AcceptedUpstreams {
     }
 }
 
-fn names_of(loaded: &Loaded) -> BTreeSet<String> {
-    loaded.upstreams.iter().map(|part| part.entry.address.0.name().to_owned()).collect()
-}
-
-/// The first repository below `name/` with an image that was pushed to this node; `None` outside a swarm.
-pub(super) fn pushed_below(view: &View, name: &str) -> Result<Option<RepositoryName>, LedgerError> {
-    let Some(member) = view.member()? else { return Ok(None) };
-    let prefix = format!("{name}/");
-    let mut after = prefix.clone();
-    loop {
-        let mut page = view.repositories(Some(&after), PAGE)?;
-        page.retain(|repository| repository.as_str().starts_with(&prefix));
-        let Some(last) = page.last() else { return Ok(None) };
-        after = last.to_string();
-        for repository in page {
-            if has_pushed_image(view, &repository, member.node)? {
-                return Ok(Some(repository));
-            }
+impl Node<'_> {
+    /// Fails if this member may be behind, and so not know all repositories of its cluster.
+    fn check_caught_up(&self) -> Result<(), LedgerError> {
+        match self.ledger.check() {
+            Err(error @ LedgerError::Unavailable(_)) if self.ledger.is_replicated() => Err(error),
+            _ => Ok(()),
         }
+    }
+
+    /// The first repository that a new upstream `name` would take over.
+    fn pushed_below(
+        &self,
+        name: &str,
+        is_in_file: bool,
+        removal: Option<Removal>,
+    ) -> Result<Option<RepositoryName>, LedgerError> {
+        let view = self.ledger.view()?;
+        if view.member()?.is_some() {
+            return pushed_in_swarm(&view, name, self.registry);
+        }
+        let has_grown = match removal {
+            Some(removal) => manifests_below(&view, name)? > removal.manifests,
+            None => false,
+        };
+        // Outside a swarm there is one ledger, whose times the change that stored the upstream has checked. In a cluster,
+        // the other members may have added to the cache since.
+        if !is_in_file && (!has_grown || self.ledger.is_replicated()) {
+            return Ok(None);
+        }
+        let since_ms = if has_grown { None } else { removal.map(|removal| removal.at_ms) };
+        let mut pushed = written_since(&view, name, since_ms)?;
+        // Another member of the cluster may have made the repository as its cache.
+        pushed.take_if(|repository| {
+            self.registry.is_some_and(|registry| registry.check_not_mirrored(repository).is_err())
+        });
+        Ok(pushed)
     }
 }
 
-fn has_pushed_image(view: &View, repository: &RepositoryName, node: NodeId) -> Result<bool, LedgerError> {
+pub(super) fn names_of(loaded: &Loaded) -> BTreeSet<String> {
+    loaded.upstreams.iter().map(|part| part.entry.address.0.name().to_owned()).collect()
+}
+
+/// The first repository below `name/`. With `since_ms`, only one that has got a tag or manifest since then.
+pub(super) fn written_since(
+    view: &View,
+    name: &str,
+    since_ms: Option<u64>,
+) -> Result<Option<RepositoryName>, LedgerError> {
+    for repository in repositories_below(view, name)? {
+        let Some(since_ms) = since_ms else { return Ok(Some(repository)) };
+        let mut times: Vec<u64> = view.tag_times(&repository)?.into_iter().map(|(at_ms, _)| at_ms).collect();
+        let untagged = view.unused_in(ReferenceKind::Manifest, &repository, usize::MAX)?.into_iter();
+        times.extend(untagged.filter(|one| one.cause != UnusedCause::Released).map(|one| one.since_ms));
+        if times.into_iter().any(|at_ms| at_ms > since_ms) {
+            return Ok(Some(repository));
+        }
+    }
+    Ok(None)
+}
+
+/// The first repository below `name/` in which this member of a swarm stores a pushed image or its replica.
+pub(super) fn pushed_in_swarm(
+    view: &View,
+    name: &str,
+    registry: Option<&InternalRegistry>,
+) -> Result<Option<RepositoryName>, LedgerError> {
+    let Some(member) = view.member()? else { return Ok(None) };
+    for repository in repositories_below(view, name)? {
+        let mirrors = registry.map(|registry| registry.other_mirrors(&repository)).unwrap_or_default();
+        if has_pushed_image(view, &repository, member.node, &mirrors)? {
+            return Ok(Some(repository));
+        }
+    }
+    Ok(None)
+}
+
+fn repositories_below(view: &View, name: &str) -> Result<Vec<RepositoryName>, LedgerError> {
+    let prefix = format!("{name}/");
+    let mut all: Vec<RepositoryName> = Vec::new();
+    loop {
+        let mut page =
+            view.repositories(Some(all.last().map_or(prefix.as_str(), RepositoryName::as_str)), PAGE)?;
+        page.retain(|repository| repository.as_str().starts_with(&prefix));
+        if page.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page);
+    }
+}
+
+fn manifests_below(view: &View, name: &str) -> Result<u64, LedgerError> {
+    repositories_below(view, name)?.iter().map(|repository| Ok(view.usage(repository)?.manifests)).sum()
+}
+
+fn has_pushed_image(
+    view: &View,
+    repository: &RepositoryName,
+    node: NodeId,
+    mirrors: &[NodeId],
+) -> Result<bool, LedgerError> {
     let mut page = view.manifests(repository, None, PAGE)?;
     while let Some(last) = page.last().cloned() {
         for digest in &page {
-            if is_pushed_image(view, repository, digest, node)? {
+            if is_pushed_image(view, repository, digest, node, mirrors)? {
                 return Ok(true);
             }
         }
@@ -136,12 +275,13 @@ fn has_pushed_image(view: &View, repository: &RepositoryName, node: NodeId) -> R
 }
 
 /// A push records a change of the digest, and a copy from another node does not. Before the node joined its swarm nothing
-/// was recorded, and the tags from then have the time 0.
+/// was recorded, and the tags from then have the time 0. What `mirrors` have recorded belongs to their caches.
 fn is_pushed_image(
     view: &View,
     repository: &RepositoryName,
     digest: &Digest,
     node: NodeId,
+    mirrors: &[NodeId],
 ) -> Result<bool, LedgerError> {
     let tags = view.tags_of(repository, digest, PAGE)?;
     // A node also attaches indexes and signatures to cached images.
@@ -157,5 +297,5 @@ fn is_pushed_image(
         }
     }
     let change = view.change(repository, &Reference::Digest(digest.clone()))?;
-    Ok(change.is_some_and(|change| change.stamp.node == node))
+    Ok(change.is_some_and(|change| !mirrors.contains(&change.stamp.node)))
 }

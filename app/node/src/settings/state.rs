@@ -43,7 +43,7 @@ pub(super) struct InForce {
     provider: Option<Provider>,
     /// Why the combined settings are invalid as a whole. They were then restricted.
     pub(super) mistake: Option<String>,
-    /// The upstreams in the ledger that this node does not use, because it has pushed images below their names.
+    /// The upstreams that this node does not use, because it has pushed images below their names.
     pub(super) left_out: Vec<String>,
 }
 
@@ -101,12 +101,15 @@ impl InForce {
     }
 
     pub(super) fn upstreams(&self) -> Vec<Arc<dyn Source>> {
-        let mut shared = self.shared.upstreams.clone();
-        shared.retain(|part| !self.is_left_out(part.entry.address.0.name()));
-        own_first(&self.file.upstreams, &shared, |upstream| upstream.address.0.name())
+        let [file, shared] = [&self.file, &self.shared].map(|loaded| {
+            let mut parts = loaded.upstreams.clone();
+            parts.retain(|part| !self.is_left_out(part.entry.address.0.name()));
+            parts
+        });
+        own_first(&file, &shared, |upstream| upstream.address.0.name())
     }
 
-    fn is_left_out(&self, upstream: &str) -> bool {
+    pub(super) fn is_left_out(&self, upstream: &str) -> bool {
         self.left_out.iter().any(|name| name == upstream)
     }
 

@@ -2,9 +2,8 @@
 
 use dockless_config::failure::Failure;
 use dockless_config::shared::history::History;
-use dockless_meta::{LedgerError, UnusedCause, View};
+use dockless_meta::{LedgerError, View};
 use dockless_oci::RepositoryName;
-use dockless_oci::manifest::ReferenceKind;
 
 use super::state::InForce;
 use super::{LiveSettings, NAMED_MAX, accepted, named};
@@ -18,7 +17,7 @@ pub(super) async fn check_names(
 ) -> Result<(), Failure> {
     let known = names(before);
     for name in names(after).into_iter().filter(|name| !known.contains(name)) {
-        let taken = match live.ledger.view().and_then(|view| pushed_since_removal(&view, &name)) {
+        let taken = match live.ledger.view().and_then(|view| pushed_since_removal(live, &view, &name)) {
             Ok(None) => repositories_below(live, &name).await,
             other => other.map(Option::unwrap_or_default),
         };
@@ -48,30 +47,18 @@ pub(super) fn removed(before: &InForce, after: &InForce) -> Vec<String> {
 
 /// The first repository below `name/` that is more than the cache which a removed upstream has left; `None` if no such
 /// removal is known. The other members of a swarm check their own.
-fn pushed_since_removal(view: &View, name: &str) -> Result<Option<Vec<RepositoryName>>, LedgerError> {
+fn pushed_since_removal(
+    live: &LiveSettings,
+    view: &View,
+    name: &str,
+) -> Result<Option<Vec<RepositoryName>>, LedgerError> {
     let Some(removed_ms) = History::read(view)?.removal_of_upstream(name) else { return Ok(None) };
-    if view.member()?.is_some() {
-        return Ok(Some(Vec::from_iter(accepted::pushed_below(view, name)?)));
-    }
-    let prefix = format!("{name}/");
-    let mut after = prefix.clone();
-    while let Some(repository) =
-        view.repositories(Some(&after), 1)?.pop().filter(|one| one.as_str().starts_with(&prefix))
-    {
-        let untagged = view.unused_in(ReferenceKind::Manifest, &repository, usize::MAX)?.into_iter();
-        let untagged = untagged.filter(|one| one.cause != UnusedCause::Released).map(|one| one.since_ms);
-        if view
-            .tag_times(&repository)?
-            .into_iter()
-            .map(|(at_ms, _)| at_ms)
-            .chain(untagged)
-            .any(|at_ms| at_ms > removed_ms)
-        {
-            return Ok(Some(vec![repository]));
-        }
-        after = repository.to_string();
-    }
-    Ok(Some(Vec::new()))
+    let pushed = if view.member()?.is_some() {
+        accepted::pushed_in_swarm(view, name, Some(&live.registry))?
+    } else {
+        accepted::written_since(view, name, Some(removed_ms))?
+    };
+    Ok(Some(Vec::from_iter(pushed)))
 }
 
 fn names(in_force: &InForce) -> Vec<String> {

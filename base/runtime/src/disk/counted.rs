@@ -57,6 +57,10 @@ impl Disk for CountedDisk {
         self.disk.stat(path)
     }
 
+    fn cached_size(&self, path: &Path) -> Option<u64> {
+        self.disk.cached_size(path)
+    }
+
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.disk.free_bytes(path)
     }

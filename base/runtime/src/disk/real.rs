@@ -130,6 +130,15 @@ impl Disk for RealDisk {
         Ok(stat_of(&std::fs::metadata(path)?))
     }
 
+    #[cfg(target_os = "linux")]
+    fn cached_size(&self, path: &Path) -> Option<u64> {
+        use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags, openat2, statx};
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let file = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?;
+        let stat = statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::SIZE).ok()?;
+        Some(stat.stx_size)
+    }
+
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         // File systems that make inodes as they need them report no total.

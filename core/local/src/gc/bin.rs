@@ -171,7 +171,7 @@ impl Run<'_> {
             }
             if let Some(blob) = view.unused_since(ReferenceKind::Blob, repository, digest)?
                 && view.referenced_by(repository, digest)?.is_none()
-                && (is_forced || self.is_due(&blob, 0))
+                && (is_forced || self.is_due(&blob, 0)?)
             {
                 due.push(blob);
             }
@@ -184,7 +184,7 @@ impl Run<'_> {
         let pulled_ms = self.gc.uses.log.last_pull(view, &manifest.repository, &manifest.digest)?;
         Ok(manifest.cause == UnusedCause::Released
             && pulled_ms <= manifest.since_ms
-            && self.is_due(manifest, 0))
+            && self.is_due(manifest, 0)?)
     }
 }
 

@@ -140,10 +140,11 @@ impl<'a> Forecast<'a> {
         let entry = self.unused_entry(ReferenceKind::Manifest, repository, digest)?;
         let removal = match self.view.keeper(repository, digest)? {
             Some(Keeper::Tag { .. }) => None,
-            Some(Keeper::Untagged(other)) => self
-                .manifest(repository, &other)?
-                .and_then(|keeper| self.removal_with_keeper(entry.as_ref(), keeper)),
-            None => entry.as_ref().and_then(|(unused, pulled_ms)| self.removal_of(unused, *pulled_ms)),
+            Some(Keeper::Untagged(other)) => match self.manifest(repository, &other)? {
+                Some(keeper) => self.removal_with_keeper(entry.as_ref(), keeper)?,
+                None => None,
+            },
+            None => self.removal_of(entry.as_ref())?,
         };
         self.manifests.insert(key, removal);
         Ok(removal)
@@ -177,10 +178,10 @@ impl<'a> Forecast<'a> {
             let Some(removal) = self.manifest(repository, &user)? else { return Ok(None) };
             keeper = Some(keeper.map_or(removal, |keeper| keeper.later(removal)));
         }
-        Ok(match keeper {
+        match keeper {
             Some(keeper) => self.removal_with_keeper(entry.as_ref(), keeper),
-            None => entry.as_ref().and_then(|(unused, _)| self.removal_of(unused, 0)),
-        })
+            None => self.removal_of(entry.as_ref()),
+        }
     }
 
     /// The content's own entry in the list of unused content, and when the content was last pulled. That time is 0 for
@@ -201,18 +202,21 @@ impl<'a> Forecast<'a> {
 
     /// The removal of content that a manifest keeps. `keeper` is the removal of that manifest. If the content was
     /// listed as unused later than the manifest, the later of their two removals applies.
-    fn removal_with_keeper(&self, entry: Option<&(Unused, u64)>, keeper: Removal) -> Option<Removal> {
-        match entry {
-            Some((unused, pulled_ms)) if unused.since_ms > keeper.since_ms => {
-                self.removal_of(unused, *pulled_ms).map(|removal| removal.later(keeper))
-            }
-            _ => Some(keeper),
+    fn removal_with_keeper(
+        &self,
+        entry: Option<&(Unused, u64)>,
+        keeper: Removal,
+    ) -> Result<Option<Removal>, Error> {
+        if entry.is_some_and(|(unused, _)| unused.since_ms > keeper.since_ms) {
+            return Ok(self.removal_of(entry)?.map(|removal| removal.later(keeper)));
         }
+        Ok(Some(keeper))
     }
 
-    /// The removal of unused content that has no keeper; `None` if the settings keep the content for ever.
-    fn removal_of(&self, unused: &Unused, pulled_ms: u64) -> Option<Removal> {
-        due_ms(self.settings, self.fetcher, unused, pulled_ms)
-            .map(|at_ms| Removal { since_ms: unused.since_ms, at_ms })
+    /// The removal of content that has no keeper; `None` if it is not listed, or the settings keep it for ever.
+    fn removal_of(&self, entry: Option<&(Unused, u64)>) -> Result<Option<Removal>, Error> {
+        let Some((unused, pulled_ms)) = entry else { return Ok(None) };
+        let at_ms = due_ms(self.view, self.settings, self.fetcher, unused, *pulled_ms)?;
+        Ok(at_ms.map(|at_ms| Removal { since_ms: unused.since_ms, at_ms }))
     }
 }

@@ -87,10 +87,11 @@ impl GarbageCollector {
         // Remove the blobs that are unused now, and their files.
         let mut due = Vec::new();
         for blob in &blobs {
-            due.extend(
-                view.unused_since(ReferenceKind::Blob, repository, blob)?
-                    .filter(|unused| run.is_due(unused, 0)),
-            );
+            if let Some(unused) = view.unused_since(ReferenceKind::Blob, repository, blob)?
+                && run.is_due(&unused, 0)?
+            {
+                due.push(unused);
+            }
         }
         drop(view);
         for page in due.chunks(PAGE) {

@@ -110,11 +110,6 @@ impl Wanted {
         self.0.lock().last(key(repository, digest))
     }
 
-    /// When a push was last told that this content exists, if that is known for certain.
-    pub(super) fn promised_at(&self, repository: &RepositoryName, digest: &Digest) -> Option<u64> {
-        self.0.lock().asked_ms.get(&key(repository, digest)).copied()
-    }
-
     /// Begins to remove content, unless a push asked for it after `until_ms`. Returns whether the removal has begun.
     /// During the removal, pushes are told that the content does not exist.
     ///

@@ -3,9 +3,11 @@
 //! The ledger (the metadata database) holds the manifests, and records which repository has which blob. The blob store
 //! holds the bytes of blobs, on a disk or in an S3 bucket that the members of a cluster share.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use dockless_meta::view::View;
-use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
+use dockless_oci::manifest::{ManifestFacts, ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_spans::{IsReferenced, SpanError};
 use dockless_store::{Blob, Sharing, StoreError};
@@ -102,8 +104,7 @@ impl LocalStorage {
                 }
                 Ok(blob)
             }
-            // In a cluster, the blob is not lost: it is still on its way from the node that received it.
-            Ok(None) if self.ledger.is_replicated() && sharing != Sharing::Stored => Err(Error::BlobUnknown),
+            Ok(None) if self.may_be_on_its_way(sharing) => Err(Error::BlobUnknown),
             Ok(_) | Err(StoreError::Damaged(_)) => {
                 self.note_missing(digest);
                 Err(Error::BlobUnknown)
@@ -112,14 +113,38 @@ impl LocalStorage {
         }
     }
 
-    /// As [`LocalStorage::blob_size`], but checks that a shared bucket really has the blob, because members do not tell
-    /// each other about lost blobs.
+    /// The size of a blob that the repository links and the store has. Whatever tells a client that a blob exists asks
+    /// this.
     pub async fn confirmed_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64, Error> {
         let size = self.blob_size(repository, digest)?;
-        if self.blobs.sharing(digest) != Sharing::Own {
-            self.open_linked(digest, size).await?;
+        let sharing = self.blobs.sharing(digest);
+        let stored = self.stored_size(digest).await?;
+        if stored != Some(size) {
+            if stored.is_none() && self.may_be_on_its_way(sharing) {
+                return Err(Error::BlobUnknown);
+            }
+            self.note_missing(digest);
+            // Look again, because an upload may have repaired the blob just before it was noted.
+            if self.stored_size(digest).await? != Some(size) {
+                return Err(Error::BlobUnknown);
+            }
+            self.note_present(digest);
+        } else if sharing == Sharing::Stored {
+            self.note_present(digest);
         }
         Ok(size)
+    }
+
+    async fn stored_size(&self, digest: &Digest) -> Result<Option<u64>, Error> {
+        match self.blobs.size(digest).await {
+            Err(StoreError::Damaged(_)) => Ok(None),
+            size => Ok(size?),
+        }
+    }
+
+    /// Whether a linked blob without a file may still be coming from the member of the cluster that received it.
+    fn may_be_on_its_way(&self, sharing: Sharing) -> bool {
+        self.ledger.is_replicated() && sharing != Sharing::Stored
     }
 
     /// The size of a blob according to the ledger, unless its file is known to be missing.
@@ -130,15 +155,16 @@ impl LocalStorage {
         }
     }
 
-    /// Whether the store has the file of a blob.
+    /// Whether the store has the file of a blob, with the right size and no known damage.
     pub async fn has_file(&self, digest: &Digest) -> Result<bool, Error> {
         if self.is_missing(digest) {
             return Ok(false);
         }
-        match self.blobs.open(digest).await {
-            Ok(blob) => Ok(blob.is_some()),
-            Err(StoreError::Damaged(_)) => Ok(false),
-            Err(error) => Err(error.into()),
+        let Some(stored) = self.stored_size(digest).await? else { return Ok(false) };
+        let view = self.view()?;
+        match view.blob_holders(digest, None, 1)?.first() {
+            Some(repository) => Ok(view.blob(repository, digest)? == Some(stored)),
+            None => Ok(digest.allows_size(stored)),
         }
     }
 
@@ -192,21 +218,41 @@ impl LocalStorage {
         Ok(bytes)
     }
 
-    /// The references of a manifest that the repository does not have, in the manifest's order. Foreign layers are left
-    /// out, because they are stored elsewhere by design.
+    /// The references of a manifest that the repository does not have or is known to have lost, in the manifest's
+    /// order. Foreign layers are left out, because they are stored elsewhere by design.
     pub async fn missing_references(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        facts: &ManifestFacts,
+    ) -> Result<Vec<(Digest, ReferenceKind)>, Error> {
+        if facts.references.len() <= INLINE_MAX {
+            return self.find_missing(repository, facts);
+        }
+        let this = self.clone();
+        let repository = repository.clone();
+        let facts = facts.clone();
+        self.runtime.blocking("references check", move || this.find_missing(&repository, &facts)).await?
+    }
+
+    fn find_missing(
         &self,
         repository: &RepositoryName,
         facts: &ManifestFacts,
     ) -> Result<Vec<(Digest, ReferenceKind)>, Error> {
         let view = self.view()?;
-        if facts.references.len() <= INLINE_MAX {
-            return missing(&view, repository, facts);
+        let mut missing = Vec::new();
+        for ReferenceFact { digest, kind, .. } in
+            facts.references.iter().filter(|reference| !reference.foreign)
+        {
+            let is_stored = match kind {
+                ReferenceKind::Blob => view.blob(repository, digest)?.is_some() && !self.is_missing(digest),
+                ReferenceKind::Manifest => view.manifest_head(repository, digest)?.is_some(),
+            };
+            if !is_stored {
+                missing.push((digest.clone(), *kind));
+            }
         }
-        let repository = repository.clone();
-        let facts = facts.clone();
-        let work = move || missing(&view, &repository, &facts);
-        self.runtime.blocking("references check", work).await?
+        Ok(missing)
     }
 
     /// The size of a blob according to a manifest of the repository.
@@ -220,24 +266,6 @@ impl LocalStorage {
             .find(|reference| reference.digest == *digest)
             .map(|reference| reference.size))
     }
-}
-
-fn missing(
-    view: &View,
-    repository: &RepositoryName,
-    facts: &ManifestFacts,
-) -> Result<Vec<(Digest, ReferenceKind)>, Error> {
-    let mut missing = Vec::new();
-    for reference in facts.references.iter().filter(|reference| !reference.foreign) {
-        let is_stored = match reference.kind {
-            ReferenceKind::Blob => view.blob(repository, &reference.digest)?.is_some(),
-            ReferenceKind::Manifest => view.manifest_head(repository, &reference.digest)?.is_some(),
-        };
-        if !is_stored {
-            missing.push((reference.digest.clone(), reference.kind));
-        }
-    }
-    Ok(missing)
 }
 
 impl IsReferenced for LocalStorage {

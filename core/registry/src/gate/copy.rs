@@ -117,8 +117,8 @@ impl ImageCopy<'_> {
                     ReferenceKind::Manifest => self.copy(digest, levels_left - 1).await,
                 };
                 match copied {
-                    // Images may be incomplete: `from` may have only some platforms of an index.
-                    Err(Error::BlobUnknown | Error::ManifestUnknown) => is_complete = false,
+                    // `from` may have only some platforms of an index.
+                    Err(Error::ManifestUnknown) => is_complete = false,
                     copied => copied?,
                 }
             }
@@ -139,7 +139,9 @@ impl ImageCopy<'_> {
             for (signature, tag) in registry.views.reader.signature_holders(from, &digest)? {
                 match self.copy(signature.clone(), levels_left).await {
                     // Skip a signature that only other nodes have. Also skip a refused image that poses as a signature.
-                    Err(Error::ManifestUnknown | Error::Denied(_)) => continue,
+                    Err(Error::ManifestUnknown | Error::ManifestBlobUnknown(_) | Error::Denied(_)) => {
+                        continue;
+                    }
                     copied => copied?,
                 }
                 if let Some(tag) = tag
@@ -159,13 +161,13 @@ impl ImageCopy<'_> {
         let mounted = match self.original {
             Original::Stays => self.source.mount_within_quota(&from, &repository, &digest).await?,
             Original::IsDeleted => {
-                let mount = Command::MountBlob { from, repository, digest };
+                let mount = Command::MountBlob { from, repository, digest: digest.clone() };
                 self.source.registry.local.submit(mount).await?.map(drop)
             }
         };
         match mounted {
             Ok(()) => Ok(()),
-            Err(Rejection::SourceUnknown) => Err(Error::BlobUnknown),
+            Err(Rejection::SourceUnknown) => Err(Error::ManifestBlobUnknown(vec![digest])),
             Err(rejection) => Err(rejection.into()),
         }
     }

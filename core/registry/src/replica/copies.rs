@@ -60,7 +60,7 @@ impl Replicas {
                     let until_ms = if is_deleted {
                         Some(used_ms)
                     } else {
-                        due_ms(&self.local.settings(), &*self.fetcher, &unused, used_ms)
+                        due_ms(view, &self.local.settings(), &*self.fetcher, &unused, used_ms)?
                     };
                     return Ok(until_ms.map(|until_ms| Lifetime { root, used_ms, until_ms }));
                 }

@@ -122,7 +122,19 @@ fn any_deletion_and_its_undo_give_the_same_answers() {
         let before = (machine.answers("app", &manifests), machine.histories());
         match random.below(4) {
             0 => machine.remove(random.pick(&machine.tags("app")).as_str()),
-            1 => machine.remove(Digest::sha256(random.pick(&manifests).as_slice()).as_str()),
+            1 => {
+                let digest = Digest::sha256(random.pick(&manifests).as_slice());
+                if machine
+                    .registry
+                    .contents()
+                    .stored_tagged_index_of(&name("app"), &digest)
+                    .unwrap()
+                    .is_some()
+                {
+                    continue;
+                }
+                machine.remove(digest.as_str());
+            }
             2 => machine.remove_repository(),
             _ => {
                 let keep = Keep { newest: 1, ..Keep::default() };
@@ -212,9 +224,12 @@ fn a_restore_gains_no_blob_of_another_repository() {
     on_both(|machine| {
         let secret = machine.push_blob("private", b"secret");
         machine.push_blob("app", b"{}");
-        machine.push_bytes("app", Some("a"), image(&[b"secret"], json!({})));
+        let layer =
+            json!({"mediaType": "a/b", "digest": secret, "size": 6, "urls": ["https://example.org/layer"]});
+        machine.push_bytes("app", Some("a"), image(&[], json!({"layers": [layer]})));
         machine.remove_repository();
-        assert_eq!(machine.restore(None).unwrap().lost.len(), 1);
+        machine.restore(None).unwrap();
+        assert_eq!(machine.tags("app"), ["a"]);
         assert_eq!(machine.blob("app", &secret), Err(Error::BlobUnknown));
     });
 }

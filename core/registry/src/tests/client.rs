@@ -10,7 +10,7 @@ use dockless_oci::{Digest, Reference, Tag};
 use dockless_runtime::simulation::Random;
 use serde_json::json;
 
-use super::fixture::{context, image, name, push_blob, tag};
+use super::fixture::{context, image_with_foreign_config, name, push_blob, tag};
 use super::linear::{Call, Effect, is_linearizable};
 use crate::{Caller, InternalRegistry, PutRequest, TagCondition};
 
@@ -56,7 +56,10 @@ impl History {
 }
 
 fn manifest(number: usize) -> Vec<u8> {
-    image(&[BLOBS[number % BLOBS.len()]], json!({"annotations": {"number": number.to_string()}}))
+    image_with_foreign_config(
+        &[BLOBS[number % BLOBS.len()]],
+        json!({"annotations": {"number": number.to_string()}}),
+    )
 }
 
 pub(super) fn manifest_digest(number: usize) -> Digest {
@@ -257,7 +260,7 @@ fn request(
     PutRequest { reference, tags, content_type: None, bytes: manifest(number).into(), if_match }
 }
 
-/// A put is refused if a mount has confirmed its layer and another client has deleted it.
+/// A put is refused if the repository lacks its layer.
 fn lacks_layer(repository: usize, number: usize) -> Vec<(Value, Effect)> {
     vec![(Value::Blob(repository, number % BLOBS.len()), Effect::Is(None))]
 }

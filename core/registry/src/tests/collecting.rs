@@ -8,7 +8,7 @@ use dockless_local::{Error, StorageSettings};
 use dockless_meta::{Command, Unused};
 use dockless_oci::Digest;
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::media_type::{OCI_INDEX, OCI_MANIFEST};
+use dockless_oci::media_type::{BUILDKIT_CACHE_CONFIG, OCI_INDEX, OCI_MANIFEST};
 use futures_util::future::join;
 use serde_json::json;
 
@@ -96,27 +96,66 @@ fn a_deleted_image_leaves_the_disk_after_the_grace_time() {
     });
 }
 
+fn untagged_after(time: Duration) -> Settings {
+    Settings::from(StorageSettings { gc_untagged_after: Some(time), ..Default::default() })
+}
+
 #[test]
-fn untagged_manifests_are_kept_longer() {
-    on_both(|machine| {
+fn an_image_without_a_tag_expires_only_by_a_setting() {
+    for (settings, expires) in [(Settings::default(), false), (untagged_after(30 * 24 * HOUR), true)] {
+        let machine = Machine::memory(settings);
         let first = machine.push_image("a", "latest", b"first");
         machine.push_image("a", "latest", b"second");
+        let by_digest = image_of("pinned");
+        let pinned = machine.put("a", Digest::sha256(&by_digest).as_str(), &by_digest).unwrap().digest;
         machine.simulation.run_for(29 * 24 * HOUR);
         assert!(machine.has_file(b"first") && machine.holds("a", &first));
-        machine.simulation.run_for(48 * HOUR);
-        assert!(!machine.has_file(b"first") && machine.has_file(b"second"));
-    });
-    let settings = Settings::from(StorageSettings { gc_untagged_after: None, ..Default::default() });
-    let machine = Machine::memory(settings);
-    machine.push_image("a", "latest", b"first");
-    machine.push_image("a", "latest", b"second");
-    machine.simulation.run_for(90 * 24 * HOUR);
-    assert!(machine.has_file(b"first"), "without a limit it is kept");
+        machine.simulation.run_for(if expires { 48 * HOUR } else { 300 * 24 * HOUR });
+        assert_eq!([machine.has_file(b"first"), machine.holds("a", &pinned)], [!expires; 2]);
+        assert!(machine.has_file(b"second"));
+    }
+}
+
+#[test]
+fn a_build_cache_expires_a_day_after_it_lost_its_tag() {
+    let descriptor = |bytes: &[u8]| json!({"mediaType": BUILDKIT_CACHE_CONFIG, "digest": Digest::sha256(bytes), "size": bytes.len()});
+    let as_manifest = |config: &[u8]| image(&[], json!({"config": descriptor(config)}));
+    let as_index = |config: &[u8]| {
+        json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [descriptor(config)]})
+            .to_string()
+            .into_bytes()
+    };
+    for cache in [&as_manifest as &dyn Fn(&[u8]) -> Vec<u8>, &as_index] {
+        for (settings, expires) in [(Settings::default(), true), (untagged_after(Duration::MAX), false)] {
+            let machine = Machine::memory(settings);
+            for config in [&b"first"[..], b"second"] {
+                machine.push_blob("a", config);
+                machine.put("a", "cache", &cache(config)).unwrap();
+            }
+            machine.simulation.run_for(23 * HOUR);
+            assert!(machine.has_file(b"first"));
+            machine.simulation.run_for(3 * HOUR);
+            assert_eq!([machine.has_file(b"first"), machine.has_file(b"second")], [!expires, true]);
+        }
+    }
+}
+
+#[test]
+fn the_shortest_rule_leaves_a_platform_until_its_index_arrives() {
+    let machine = Machine::memory(untagged_after(Duration::ZERO));
+    let [platform, abandoned] = ["amd64", "abandoned"].map(image_of);
+    let [kept, left] = [&platform, &abandoned]
+        .map(|bytes| machine.put("a", Digest::sha256(bytes).as_str(), bytes).unwrap().digest);
+    machine.simulation.run_for(3 * HOUR);
+    machine.collect(Wait::None);
+    assert_eq!(machine.put("a", "v1", &index(&[&platform])).unwrap().missing, 0);
+    machine.simulation.run_for(23 * HOUR);
+    assert!(machine.holds("a", &kept) && !machine.holds("a", &left));
 }
 
 #[test]
 fn a_pull_by_digest_keeps_a_manifest_without_a_tag() {
-    let machine = Machine::memory(Settings::default());
+    let machine = Machine::memory(untagged_after(30 * 24 * HOUR));
     let first = machine.push_image("a", "latest", b"first");
     machine.push_image("a", "latest", b"second");
     machine.simulation.run_for(20 * 24 * HOUR);
@@ -255,11 +294,11 @@ fn the_predicted_space_is_freed() {
         machine.run(machine.registry.deleter().delete_blob(&name("c"), &Digest::sha256(b"loose"))).unwrap();
         let space = machine.run(machine.registry.collector().space()).unwrap();
         let bytes: Vec<u64> = space.bytes.values().copied().collect();
-        assert_eq!((space.files, &bytes[..]), (3, &[12, 10][..]), "after a day, and after 30");
+        assert_eq!((space.files, &bytes[..]), (2, &[12][..]), "the image that lost its tag stays");
         machine.simulation.run_for(26 * HOUR);
         assert_eq!(machine.metric("dockless_gc_freed_bytes_total "), 12);
         machine.simulation.run_for(30 * 24 * HOUR);
-        assert_eq!(machine.metric("dockless_gc_freed_bytes_total "), 22);
+        assert_eq!(machine.metric("dockless_gc_freed_bytes_total "), 12);
         assert_eq!(machine.run(machine.registry.collector().space()).unwrap().files, 0);
     });
 }

@@ -51,6 +51,7 @@ fn a_blob_is_deleted_unless_a_manifest_refers_to_it() {
     on_both(|machine| {
         let digest = machine.push_blob("a", b"layer");
         machine.push_blob("b", b"layer");
+        machine.push_blob("a", b"{}");
         let manifest = machine.put("a", "v1", &image(&[b"layer"], json!({}))).unwrap().digest;
         assert_eq!(machine.blob("a", &digest).unwrap(), &b"layer"[..], "now in memory");
         let delete = |repository: &str| {

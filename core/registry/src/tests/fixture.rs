@@ -336,7 +336,15 @@ pub(super) fn image(layers: &[&[u8]], more: serde_json::Value) -> Vec<u8> {
     serde_json::to_vec(&manifest).unwrap()
 }
 
-/// An image without layers. `text` makes its bytes unique.
+/// Like [`image`], but the config is foreign, so that only the layers need an upload.
+pub(super) fn image_with_foreign_config(layers: &[&[u8]], mut more: serde_json::Value) -> Vec<u8> {
+    let digest = Digest::sha256(b"{}");
+    more["config"] =
+        json!({"mediaType": OCI_CONFIG, "digest": digest, "size": 2, "urls": ["https://example.org/config"]});
+    image(layers, more)
+}
+
+/// An image that needs no upload. `text` makes its bytes unique.
 pub(super) fn image_of(text: &str) -> Vec<u8> {
-    image(&[], json!({"annotations": {"text": text}}))
+    image_with_foreign_config(&[], json!({"annotations": {"text": text}}))
 }

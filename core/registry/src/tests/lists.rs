@@ -4,7 +4,7 @@ use dockless_oci::media_type::{OCI_CONFIG, OCI_INDEX, OCI_MANIFEST};
 use dockless_oci::{Descriptor, Digest, Reference};
 use serde_json::json;
 
-use super::fixture::{Machine, context, image, image_of, name, on_both, tag};
+use super::fixture::{Machine, context, image_of, image_with_foreign_config, name, on_both, tag};
 use crate::access::{Action, Pattern};
 use crate::*;
 
@@ -192,7 +192,7 @@ fn referrer(subject: &Digest, artifact_type: Option<&str>, annotation: &str) -> 
     if let Some(artifact_type) = artifact_type {
         more["artifactType"] = artifact_type.into();
     }
-    image(&[], more)
+    image_with_foreign_config(&[], more)
 }
 
 fn referrers(machine: &Machine, subject: &Digest, artifact_type: Option<&str>) -> Vec<Descriptor> {

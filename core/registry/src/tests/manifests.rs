@@ -6,7 +6,8 @@ use dockless_oci::{Algorithm, Digest, Reference};
 use futures_util::future::join;
 use serde_json::json;
 
-use super::fixture::{Machine, context, image, image_of, name, on_both, tag};
+use super::collecting::index;
+use super::fixture::{Machine, context, image, image_of, image_with_foreign_config, name, on_both, tag};
 use crate::access::Pattern;
 use crate::*;
 
@@ -22,7 +23,7 @@ fn a_manifest_is_returned_unchanged_by_tag_and_digest() {
                     digest: Digest::sha256(&bytes),
                     tags: vec![tag("v1")],
                     subject: None,
-                    missing: 1,
+                    missing: 0,
                     copies: Copies::Enough
                 }
             );
@@ -180,9 +181,9 @@ fn a_condition_applies_to_all_tags_of_a_put() {
 fn a_concurrent_delete_never_removes_required_content() {
     let mut outcomes = [0; 2];
     for seed in 0..100 {
-        let machine = Machine::slow(seed, Settings { require_blobs: true, ..Settings::default() });
+        let machine = Machine::slow(seed, Settings::default());
         let config = machine.push_blob("a", b"{}");
-        let bytes = image_of("x");
+        let bytes = image(&[], json!({}));
         let request = PutRequest {
             reference: Reference::Tag(tag("v1")),
             tags: Vec::new(),
@@ -208,7 +209,7 @@ fn a_concurrent_delete_never_makes_a_copy_incomplete() {
     for seed in 0..100 {
         let machine = Machine::slow(seed, Settings::default());
         let [config, _] = ["a", "b"].map(|repository| machine.push_blob(repository, b"{}"));
-        let digest = machine.put("a", "v1", &image_of("x")).unwrap().digest;
+        let digest = machine.put("a", "v1", &image(&[], json!({}))).unwrap().digest;
         let (copied, deleted) = machine.run(join(
             machine.registry.owner_gate().copy_manifest(&context("a"), &name("b"), &digest),
             machine.registry.deleter().delete_blob(&name("b"), &config),
@@ -220,18 +221,42 @@ fn a_concurrent_delete_never_makes_a_copy_incomplete() {
 }
 
 #[test]
-fn a_push_is_refused_if_a_blob_that_it_skipped_has_gone() {
+fn a_tagged_index_keeps_its_platforms() {
     let machine = Machine::memory(Settings::default());
-    let repository = name("a");
-    let config = machine.push_blob("a", b"{}");
-    machine.registry.collector().want(&repository, &config).unwrap();
-    machine.run(machine.registry.deleter().delete_blob(&repository, &config)).unwrap();
-    assert_eq!(machine.put("a", "v1", &image_of("x")), Err(Error::ManifestBlobUnknown(vec![config.clone()])));
-    assert!(machine.manifest("a", "v1").is_err());
-    // Once no push can still be running, a client that has been told that the blob is missing may leave it out.
-    machine.simulation.clock().jump_wall(86_400_000);
-    machine.registry.collector().want(&repository, &config).unwrap();
-    assert_eq!(machine.put("a", "v1", &image_of("x")).unwrap().missing, 1);
+    let platform = image_of("x");
+    let inner = index(&[&platform]);
+    let digest = machine.put("a", "amd64", &platform).unwrap().digest;
+    let index = machine.put("a", "v1", &inner).unwrap().digest;
+    let delete = |reference: Reference| {
+        machine.run(machine.registry.deleter().delete(&context("a"), &reference, None))
+    };
+    assert_eq!(
+        delete(Reference::Digest(digest.clone())),
+        Err(Error::PlatformOfTag { index, tag: tag("v1") })
+    );
+    assert_eq!(machine.manifest("a", "amd64").unwrap(), platform);
+    delete(Reference::Tag(tag("v1"))).unwrap();
+    delete(Reference::Digest(digest.clone())).unwrap();
+    assert!(!machine.holds("a", &digest));
+}
+
+#[test]
+fn a_concurrent_delete_takes_no_platform_from_a_new_index() {
+    let mut outcomes = [0; 2];
+    for seed in 0..100 {
+        let machine = Machine::slow(seed, Settings::default());
+        let platform = image_of("x");
+        let digest = Reference::Digest(machine.put("a", "amd64", &platform).unwrap().digest);
+        let request = PutRequest::new(Reference::Tag(tag("v1")), OCI_INDEX, index(&[&platform]).into());
+        let (put, deleted) = machine.run(join(
+            machine.registry.pusher().put_manifest(&context("a"), request),
+            machine.registry.deleter().delete(&context("a"), &digest, None),
+        ));
+        assert_ne!(put.is_ok(), deleted.is_ok(), "seed {seed}: {put:?} {deleted:?}");
+        assert_eq!(machine.manifest("a", "amd64").is_ok(), put.is_ok(), "seed {seed}");
+        outcomes[usize::from(put.is_ok())] += 1;
+    }
+    assert!(outcomes.iter().all(|times| *times > 10), "both orders happen: {outcomes:?}");
 }
 
 #[test]
@@ -248,7 +273,7 @@ fn without_a_tag_the_condition_applies_to_the_manifest() {
 }
 
 #[test]
-fn missing_content_is_counted_or_rejected() {
+fn missing_layers_are_refused_and_missing_platforms_counted() {
     let foreign = json!({
         "mediaType": OCI_LAYER_NONDISTRIBUTABLE_GZIP, "digest": Digest::sha256(b"foreign").as_str(), "size": 7,
         "urls": ["https://example.org/layer"],
@@ -261,27 +286,19 @@ fn missing_content_is_counted_or_rejected() {
         "manifests": [{"mediaType": OCI_MANIFEST, "digest": child.as_str(), "size": 3}],
     }))
     .unwrap();
-    let lax = Machine::memory(Settings::default());
-    lax.push_blob("a", b"one");
-    lax.push_blob("elsewhere", b"two");
-    lax.put("a", "sparse", &sparse).unwrap();
-    lax.put("a", "index", &index).unwrap();
-    assert_eq!(lax.metric("dockless_references_missing_total"), 3, "config and a layer, then a child");
-    assert_eq!(
-        lax.blob("a", &Digest::sha256(b"two")),
-        Err(Error::BlobUnknown),
-        "a reference does not grant access"
-    );
-    let strict = Machine::memory(Settings { require_blobs: true, ..Settings::default() });
-    strict.push_blob("a", b"one");
-    strict.push_blob("elsewhere", b"two");
+    let machine = Machine::memory(Settings::default());
+    machine.push_blob("a", b"one");
+    machine.push_blob("elsewhere", b"two");
     let missing = vec![Digest::sha256(b"{}"), Digest::sha256(b"two")];
-    assert_eq!(strict.put("a", "v1", &sparse), Err(Error::ManifestBlobUnknown(missing)));
+    assert_eq!(machine.put("a", "v1", &sparse), Err(Error::ManifestBlobUnknown(missing)));
+    assert_eq!(machine.put("a", "index", &index).unwrap().missing, 1);
+    assert_eq!(machine.metric("dockless_references_missing_total"), 1);
+    machine.push_blob("a", b"two");
+    machine.push_blob("a", b"{}");
+    machine.put("a", "v1", &sparse).unwrap();
+    machine.put("a", "foreign", &with_foreign).unwrap();
+    let strict = Machine::memory(Settings { require_blobs: true, ..Settings::default() });
     assert_eq!(strict.put("a", "v1", &index), Err(Error::ManifestBlobUnknown(vec![child])));
-    strict.push_blob("a", b"two");
-    strict.push_blob("a", b"{}");
-    strict.put("a", "v1", &sparse).unwrap();
-    strict.put("a", "foreign", &with_foreign).unwrap();
 }
 
 #[test]
@@ -289,7 +306,7 @@ fn a_wrong_size_in_a_descriptor_is_refused() {
     let machine = Machine::memory(Settings::default());
     let digest = machine.push_blob("a", b"layer");
     let layer = json!({"mediaType": "application/x", "digest": digest.as_str(), "size": 6});
-    let refused = machine.put("a", "v1", &image(&[], json!({"layers": [layer]})));
+    let refused = machine.put("a", "v1", &image_with_foreign_config(&[], json!({"layers": [layer]})));
     assert!(
         matches!(&refused, Err(Error::SizeInvalid(message)) if message.contains("5 bytes")),
         "{refused:?}"
@@ -301,7 +318,8 @@ fn the_result_of_a_put_contains_the_subject() {
     let machine = Machine::memory(Settings::default());
     let subject = Digest::sha256(b"never pushed");
     let descriptor = json!({"mediaType": OCI_MANIFEST, "digest": subject.as_str(), "size": 12});
-    let done = machine.put("a", "v1", &image(&[], json!({"subject": descriptor}))).unwrap();
+    let done =
+        machine.put("a", "v1", &image_with_foreign_config(&[], json!({"subject": descriptor}))).unwrap();
     assert_eq!(done.subject, Some(subject));
 }
 

@@ -179,7 +179,7 @@ fn of_two_rules_the_longer_untagged_time_applies_also_if_it_is_the_default() {
             ..Default::default()
         });
         assert_eq!(
-            settings.storage.untagged_after(&name("a"), false),
+            settings.storage.untagged_after(&name("a"), false, false),
             expected,
             "{default:?} {one:?} {other:?}"
         );

@@ -16,6 +16,8 @@ use crate::scan_writer::NewResult;
 fn results_that_were_sealed_before_a_replacement_of_the_keys_do_not_count() {
     let machine = Machine::memory(Settings::default());
     let manifest = image(&[b"layer"], json!({}));
+    machine.push_blob("app", b"{}");
+    machine.push_blob("app", b"layer");
     machine.put("app", "1", &manifest).unwrap();
     let registry = &machine.registry;
     let repository = name("app");

@@ -8,7 +8,9 @@ use dockless_runtime::simulation::Simulation;
 use dockless_runtime::{Disk as _, OpenMode};
 use serde_json::json;
 
-use super::fixture::{DATA, Machine, blob_file, context, image, image_of, name, on_both, tag};
+use super::fixture::{
+    DATA, Machine, blob_file, context, image, image_of, image_with_foreign_config, name, on_both, tag,
+};
 use crate::access::Pattern;
 use crate::{Caller, Settings};
 
@@ -191,6 +193,8 @@ fn a_repository_is_removed_with_everything_in_it() {
         machine.push_blob("a", b"unused");
         let manifest = image(&[b"layer"], json!({}));
         machine.put("a", "v1", &manifest).unwrap();
+        machine.push_blob("b", b"{}");
+        machine.push_blob("b", b"layer");
         machine.put("b", "v1", &manifest).unwrap();
         let removed = machine.run(machine.registry.deleter().delete_repository(&name("a"), DAY)).unwrap();
         assert_eq!((removed.manifests, removed.blobs, removed.complete), (1, 3, true));
@@ -217,7 +221,7 @@ fn the_forecast_contains_all_manifests() {
     };
     assert_eq!(plan.len(), 4);
     assert_eq!(fate(&kept), (None, "tag v1"));
-    assert_eq!(fate(&moved), (Some(30), "its tag was moved"));
+    assert_eq!(fate(&moved), (None, "its tag was moved"));
     assert_eq!(fate(&removed), (Some(1), "its tag was removed, or what it belonged to"));
 }
 
@@ -237,7 +241,11 @@ fn a_damaged_blob_is_reported_until_it_is_pushed_again() {
     let damaged = machine.push_blob("a", b"damaged by the disk");
     let lost = machine.push_blob("a", b"lost by the disk");
     machine
-        .put("a", "v1", &image(&[b"whole", b"damaged by the disk", b"lost by the disk"], json!({})))
+        .put(
+            "a",
+            "v1",
+            &image_with_foreign_config(&[b"whole", b"damaged by the disk", b"lost by the disk"], json!({})),
+        )
         .unwrap();
     damage(&machine, &damaged);
     machine.lose_file(&lost);

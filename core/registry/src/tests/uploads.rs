@@ -174,9 +174,8 @@ fn pushing_an_existing_blob_replaces_a_lost_file() {
     machine.push_blob("a", &bytes);
     assert_eq!(machine.blob("a", &digest).unwrap(), bytes);
     machine.lose_file(&digest);
-    assert_eq!(machine.blob_size("a", &digest), Ok(100_000), "the loss is not detected yet");
-    assert_eq!(machine.run(machine.registry.blob(&context("a"), &digest)).err(), Some(Error::BlobUnknown));
     assert_eq!(machine.blob_size("a", &digest), Err(Error::BlobUnknown), "so that clients push again");
+    assert_eq!(machine.run(machine.registry.blob(&context("a"), &digest)).err(), Some(Error::BlobUnknown));
     assert_eq!(
         machine.run(machine.registry.gate(&anyone()).mount(&name("b"), &digest, Some(&name("a")))),
         Ok(false)

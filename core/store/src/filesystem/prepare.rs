@@ -47,9 +47,12 @@ impl Shards {
     /// Creates the directory for the blob of `digest` if it is missing. Blocks.
     pub(crate) fn ensure(&self, context: &Context, digest: &Digest) -> Result<(), StoreError> {
         let shard = context.layout.shard(digest);
-        if self.0.lock().contains(&shard) {
+        let is_known = self.0.lock().contains(&shard);
+        // Somebody may have removed the directory to free space.
+        if is_known && context.disk().stat(&shard).is_ok() {
             return Ok(());
         }
+        create_dir_durable(context.disk(), &context.layout.blobs())?;
         create_dir_durable(context.disk(), &context.layout.blobs_of(digest.algorithm()))?;
         create_dir_durable(context.disk(), &shard)?;
         self.0.lock().insert(shard);

@@ -97,6 +97,19 @@ impl Membership for Cluster {
         member.protection.other_policies().into_iter().all(|policy| policy.is_some_and(agrees))
     }
 
+    fn other_mirror(&self, repository: &RepositoryName) -> Option<String> {
+        let member = self.member()?;
+        let (upstream, _) = repository.as_str().split_once('/')?;
+        let roster = member.roster.get();
+        let mirrors = |id: &u64| {
+            roster
+                .profiles
+                .get(id)
+                .is_some_and(|profile| profile.policy.upstreams.iter().any(|name| name == upstream))
+        };
+        member.others().iter().find(|(id, _)| mirrors(id)).map(|(id, node)| node.label(*id))
+    }
+
     fn is_left_behind(&self) -> bool {
         self.member().is_some_and(|member| member.is_left_behind())
     }

@@ -88,11 +88,8 @@ impl Replication {
         expires_in_ms: Option<u64>,
     ) {
         let registry = &self.peers.registry;
-        let (Some(left_ms), Some(lifetime)) =
-            (expires_in_ms, registry.retention().untagged_after(repository))
-        else {
-            return;
-        };
+        let Some(left_ms) = expires_in_ms else { return };
+        let Ok(Some(lifetime)) = registry.retention().untagged_after(repository, digest) else { return };
         if Duration::from_millis(left_ms) + NEGLIGIBLE >= lifetime {
             return;
         }
@@ -100,7 +97,8 @@ impl Replication {
         let mut expiries = self.expiries.lock();
         // Drop the entries whose replicas have expired too. Use the longer lifetime, because the rules of other
         // repositories may keep their replicas for longer.
-        let longest = lifetime.max(registry.settings().storage.gc_untagged_after.unwrap_or_default());
+        let configured = registry.settings().storage.gc_untagged_after.filter(|time| *time != Duration::MAX);
+        let longest = lifetime.max(configured.unwrap_or_default());
         expiries.retain(|_, expiry| {
             now_ms < expiry.until_ms
                 || Duration::from_millis(now_ms.saturating_sub(expiry.copied_ms)) < longest

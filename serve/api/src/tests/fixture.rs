@@ -236,7 +236,7 @@ impl Answer {
 pub(super) fn manifest(note: &str) -> Vec<u8> {
     let config = Digest::sha256(b"{}");
     format!(
-        r#"{{"schemaVersion":2,"mediaType":"{OCI_MANIFEST}","config":{{"mediaType":"application/vnd.oci.empty.v1+json","digest":"{config}","size":2}},"layers":[],"annotations":{{"note":"{note}"}}}}"#
+        r#"{{"schemaVersion":2,"mediaType":"{OCI_MANIFEST}","config":{{"mediaType":"application/vnd.oci.empty.v1+json","digest":"{config}","size":2,"urls":["https://example.org/config"]}},"layers":[],"annotations":{{"note":"{note}"}}}}"#
     )
     .into_bytes()
 }

@@ -31,7 +31,7 @@ fn a_manifest_is_served_as_pushed() {
 }
 
 #[test]
-fn pushing_a_manifest_with_missing_content_warns() {
+fn a_missing_layer_is_named_and_a_missing_platform_gets_a_warning() {
     let node = Node::open();
     let layer = Digest::sha256(b"layer");
     let lacking = json!({
@@ -40,10 +40,18 @@ fn pushing_a_manifest_with_missing_content_warns() {
         "layers": [],
     });
     let lacking = lacking.to_string().into_bytes();
-    let answer = node.push_manifest("a/b", "v1", &lacking).expect(201);
-    assert_eq!(answer.header("warning"), "299 - \"1 of its references are not in a/b: push them too\"");
+    let refused = node.push_manifest("a/b", "v1", &lacking).expect_error(400, "MANIFEST_BLOB_UNKNOWN");
+    assert_eq!(refused.json()["errors"][0]["detail"]["digest"], layer.as_str());
+
+    let platform =
+        json!({"mediaType": OCI_MANIFEST, "digest": Digest::sha256(&lacking), "size": lacking.len()});
+    let index = json!({"schemaVersion": 2, "manifests": [platform]}).to_string();
+    let headers = [("content-type", dockless_oci::media_type::OCI_INDEX)];
+    let push_index = || node.send("PUT /v2/a/b/manifests/all", &headers, index.clone()).expect(201);
+    assert_eq!(push_index().header("warning"), "299 - \"1 of its platforms are not in a/b: push them too\"");
     node.push_blob("a/b", b"layer");
     assert_eq!(node.push_manifest("a/b", "v1", &lacking).expect(201).header("warning"), "");
+    assert_eq!(push_index().header("warning"), "");
 }
 
 #[test]
@@ -208,7 +216,7 @@ fn refer(node: &Node, subject: &Digest, artifact_type: &str) -> Digest {
         "schemaVersion": 2,
         "mediaType": OCI_MANIFEST,
         "artifactType": artifact_type,
-        "config": { "mediaType": "application/vnd.oci.empty.v1+json", "digest": Digest::sha256(b"{}"), "size": 2 },
+        "config": { "mediaType": "application/vnd.oci.empty.v1+json", "digest": Digest::sha256(b"{}"), "size": 2, "urls": ["https://example.org/config"] },
         "layers": [],
         "subject": { "mediaType": OCI_MANIFEST, "digest": subject, "size": 3 },
         "annotations": { "kind": artifact_type },

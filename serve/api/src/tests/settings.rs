@@ -62,13 +62,3 @@ fn a_read_only_registry_only_serves_pulls() {
     node.ask("GET /v2/_catalog").expect(200);
     assert_eq!(node.ask("GET /readyz").expect(200).json()["ready"], true);
 }
-
-#[test]
-fn missing_blobs_are_listed_if_blobs_are_required() {
-    let node = Node::with(dockless_registry::Settings { require_blobs: true, ..Default::default() });
-    let refused = node.push_manifest("a", "v1", &manifest("m")).expect_error(400, "MANIFEST_BLOB_UNKNOWN");
-    let config = dockless_oci::Digest::sha256(b"{}");
-    assert_eq!(refused.json()["errors"][0]["detail"]["digest"], config.as_str());
-    node.push_blob("a", b"{}");
-    node.push_manifest("a", "v1", &manifest("m")).expect(201);
-}

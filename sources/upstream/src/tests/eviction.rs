@@ -31,6 +31,7 @@ async fn the_least_recently_used_copy_is_evicted_completely() {
         bytes: manifest.bytes.clone(),
         if_match: None,
     };
+    node.push_blobs("own", &own).await;
     node.registry.pusher().put_manifest(&context("own"), request).await.unwrap();
 
     assert_eq!(node.registry.collector().evict_copies(1 << 30).await.unwrap(), 0);

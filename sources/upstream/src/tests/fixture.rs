@@ -114,6 +114,14 @@ impl Node {
         Ok(digest)
     }
 
+    /// Uploads the blobs of an offer.
+    pub(super) async fn push_blobs(&self, repository: &str, offer: &Offer) {
+        let (caller, repository) = (dockless_registry::Caller::anonymous(), repository.parse().unwrap());
+        for bytes in offer.blobs.values() {
+            self.registry.uploads().store_blob(&caller, &repository, bytes.clone()).await.unwrap();
+        }
+    }
+
     /// Pulls a blob completely.
     pub(super) async fn blob(&self, repository: &str, digest: &Digest) -> Result<Bytes, Error> {
         let content = self.registry.blob(&context(repository), digest).await?;

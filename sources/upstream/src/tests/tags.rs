@@ -182,6 +182,7 @@ async fn a_pushed_image_hides_the_upstream_one_with_the_same_name() {
         bytes: manifest.bytes.clone(),
         if_match: None,
     };
+    node.push_blobs("app", &own).await;
     node.registry.pusher().put_manifest(&context("app"), request).await.unwrap();
     assert_eq!(node.manifest("app", "1").await.unwrap().0, *digest);
     assert_eq!(node.manifest("app", "2").await, Err(Error::ManifestUnknown));

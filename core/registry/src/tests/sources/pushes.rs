@@ -67,11 +67,6 @@ fn a_push_copies_missing_blobs_from_a_source() {
 fn blobs_that_no_source_has_are_missing() {
     let missing = image(&[b"nowhere"], json!({}));
     let machine = machine(|runtime| [memory(runtime, "engine", Bring::InPlace)]);
-    assert_eq!(machine.put("app", "v1", &missing).unwrap().missing, 2);
-    let strict = Settings { require_blobs: true, ..Settings::default() };
-    let simulation = Simulation::new(1);
-    let sources: Vec<Arc<dyn Source>> = vec![memory(&simulation.runtime(), "engine", Bring::InPlace)];
-    let machine = Machine::with_sources(simulation, strict, sources);
     assert!(matches!(machine.put("app", "v1", &missing), Err(Error::ManifestBlobUnknown(_))));
     machine.put("app", "v2", &app_manifest().bytes).expect("required blobs may come from a source");
 }
@@ -175,7 +170,7 @@ fn pushing_a_private_image_of_a_source_publishes_it() {
     let (manifest, blobs) = app();
     let others = machine
         .run(registry.pusher().put_manifest(&as_user("app", "other"), request("x", &app_manifest().bytes)));
-    assert_eq!(others.unwrap().missing, 3, "a reference does not grant access");
+    assert!(matches!(others, Err(Error::ManifestBlobUnknown(_))), "a reference does not grant access");
     assert!(!is_linked(&machine, "app", &blobs[1].0));
     let own = machine.run(push(&registry, &as_user("app", "owner"), &app_manifest())).unwrap();
     assert_eq!((own.missing, own.digest), (0, manifest));

@@ -302,7 +302,10 @@ impl Client {
     fn check_error(&self, error: Option<Error>) {
         use Error::{BlobUnknown, Denied, ManifestUnknown, Unavailable};
         let expected = [None, Some(ManifestUnknown), Some(BlobUnknown)].contains(&error);
-        assert!(expected || matches!(error, Some(Unavailable(_) | Denied(_))), "{error:?}");
+        assert!(
+            expected || matches!(error, Some(Unavailable(_) | Denied(_) | Error::ManifestBlobUnknown(_))),
+            "{error:?}"
+        );
     }
 }
 
