@@ -1,5 +1,6 @@
 //! Nodes and clusters whose blobs are in a bucket: one copy for all members, redirects, backups and recovery.
 
+mod changes;
 mod faults;
 mod jobs;
 pub(crate) mod service;

@@ -21,8 +21,10 @@ async fn a_bucket_that_refuses_requests() {
     for (refused, code, impact) in [("", "bucket", "changes"), ("/metadata", "snapshots", "warning")] {
         let bucket = Bucket::start();
         let node = with_bucket(&bucket, &[("SAVE_METADATA_EVERY", "1s")]);
+        let image = ImageBuilder::new(1).build();
+        node.push("1", &image).await;
         bucket.state().refuses = Some("/metadata");
-        node.push("1", &ImageBuilder::new(1).build()).await;
+        node.client().put_manifest("app", "2", &image.manifest).await.expect(503);
         bucket.state().refuses = Some(refused);
         let views = node.process().problems();
         views.show(code, impact, "AccessDenied").await;

@@ -60,9 +60,14 @@ impl Bucket {
         self.state().keys(part)
     }
 
+    /// The keys of the snapshots of the metadata, the oldest first.
+    pub(crate) fn snapshots(&self) -> Vec<String> {
+        self.keys(".jsonl.zst")
+    }
+
     /// The last command of the newest saved metadata.
     pub(crate) fn saved_index(&self) -> Option<u64> {
-        self.keys("/metadata/").pop()?.split_once(".jsonl.zst")?.0.rsplit('-').next()?.parse().ok()
+        self.snapshots().pop()?.split_once(".jsonl.zst")?.0.rsplit('-').next()?.parse().ok()
     }
 }
 

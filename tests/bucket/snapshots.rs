@@ -12,7 +12,7 @@ const KEY_FILE: &str = "DOCKLESS_STORAGE_METADATA_KEY_FILE";
 
 /// The text of the newest snapshot, if it is not encrypted.
 fn newest(bucket: &Bucket) -> Option<String> {
-    let key = bucket.keys("/metadata/").pop()?;
+    let key = bucket.snapshots().pop()?;
     String::from_utf8(zstd::decode_all(&bucket.state().objects.get(&key)?[..]).ok()?).ok()
 }
 
@@ -103,11 +103,11 @@ async fn encrypted_snapshots_replace_the_others_and_need_their_key() {
     node.start();
     node.pull("1", &image).await;
 
-    // A node that has lost the setting reveals nothing.
+    // A node that has lost the setting reveals nothing, and so acknowledges nothing.
     node.stop();
     node.options.environment.retain(|(name, _)| name != KEY_FILE);
     node.start();
-    node.push("2", &image).await;
+    node.client().put_manifest("app", "2", &image.manifest).await.expect(503);
     node.process().problems().show("snapshots", "warning", "storage.metadata_key_file").await;
     assert!(are_encrypted());
 }

@@ -40,7 +40,7 @@ pub enum Driver {
 /// The prefix of all object names.
 const PREFIX: &str = "dockless";
 
-/// The default of `storage.save_metadata_every`: the pushes that the loss of all disks can cost.
+/// The default of `storage.save_metadata_every`. A restore applies the changes of so much time one by one.
 pub(super) const SAVED_EVERY: Duration = Duration::from_secs(5 * 60);
 
 const SAVED_EVERY_MIN: Duration = Duration::from_secs(1);

@@ -10,9 +10,6 @@ use crate::distribution::{Translation, Values};
 use crate::environment::is_set;
 use crate::{ConfigError, Settings, merge};
 
-/// Without a volume, so many seconds of pushes are lost with a container that crashes.
-const SAVED_WITHOUT_VOLUME: &str = "2s";
-
 /// The keys from all places.
 pub(crate) struct Layers<'a> {
     pub(crate) file: Table,
@@ -102,13 +99,8 @@ fn guard_against_loss(
     is_named: bool,
 ) {
     let root = translation.root();
+    // The next container restores everything from the bucket.
     if translation.rest.has_bucket() {
-        translation.set("storage.save_metadata_every", SAVED_WITHOUT_VOLUME);
-        translation.rest.warnings.push(format!(
-            "tags are saved into the bucket every {SAVED_WITHOUT_VOLUME} and at a stop, so a crash can lose the latest pushes; \
-             mount a volume at `{}` to prevent that",
-            root.display()
-        ));
         return;
     }
     if !is_named {

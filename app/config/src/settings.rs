@@ -372,8 +372,8 @@ pub struct Storage {
     /// Answer the download of a blob with a signed address of the bucket that is valid for five minutes. Clients must reach
     /// the bucket's `endpoint`, and the node cannot verify what they get there.
     pub(crate) redirect: bool,
-    /// How often tags, manifests, accounts and settings are saved into the bucket, if they have changed, for `dockless restore
-    /// --from-bucket`; `never` disables it.
+    /// How often a snapshot of tags, manifests, accounts and settings is saved into the bucket, for `dockless restore
+    /// --from-bucket`. Each change in between is saved at once. With `never`, the bucket gets neither.
     pub save_metadata_every: PeriodOrNever,
     /// A file with a random secret of at least 32 characters, which encrypts what is saved. It has password hashes and
     /// the secrets of the settings. `dockless restore --from-bucket` needs the same file, so keep a copy elsewhere.

@@ -1,17 +1,20 @@
 //! The regular work on the bucket of a node: saving the metadata, checking the bucket, and looking after a shared
 //! prefix.
 
+mod change_log;
+
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_cluster::Cluster;
 use dockless_config::failure::Failure;
-use dockless_meta::Ledger as _;
+use dockless_meta::Ledger;
 use dockless_registry::Access;
 use dockless_runtime::{Impact, Job, ProblemKind, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
 use dockless_store::{BucketFault, BucketStore, MetadataKey, PROBE_LOOK_EVERY, SnapshotOptions};
 
+pub(crate) use self::change_log::ChangeLog;
 use super::protection::LastProtection;
 use super::{Context, restore};
 
@@ -24,6 +27,10 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The limits of the time between two looks whether a sweep is due, which is `gc.grace` / 4.
 const SWEEP_LOOK_MIN: Duration = Duration::from_secs(1);
 const SWEEP_LOOK_MAX: Duration = Duration::from_secs(3600);
+
+/// How soon after the start a snapshot is saved. It has what the last run has applied without saving it, and what the
+/// configuration has changed.
+const FIRST_SAVED_AFTER: Duration = Duration::from_secs(5);
 
 /// Saving large tables takes about one part in so many of the time.
 const SAVING_SHARE: u32 = 10;
@@ -56,8 +63,8 @@ const WRONG_PREFIX: ProblemKind =
 const UNSAVED: ProblemKind = ProblemKind::warning(
     "snapshots",
     "cannot save the metadata into the bucket",
-    "a restore from the bucket would get an older state, or none",
-    "let the key write, delete and list below `metadata/` of the prefix; until then, use `dockless backup`",
+    "pushes and deletions get 503 if their changes cannot be saved either",
+    "let the key read, write, delete and list below `metadata/` of the prefix",
 );
 
 const UNSWEPT: ProblemKind = ProblemKind::warning(
@@ -74,6 +81,8 @@ struct Snapshots {
     access: Arc<Access>,
     keys: PathBuf,
     scratch: PathBuf,
+    /// Held while `scratch` is in use.
+    saving: tokio::sync::Mutex<()>,
 }
 
 impl Snapshots {
@@ -84,6 +93,21 @@ impl Snapshots {
         let record = record.map_err(|lost| lost.to_string())?.map_err(|failure| failure.message)?;
         let rows = restore::snapshot_rows(record.for_snapshot(self.access.required()));
         Ok(SnapshotOptions { key: self.key.clone(), rows })
+    }
+
+    /// See [`BucketStore::save_metadata`].
+    async fn save(
+        &self,
+        runtime: &Runtime,
+        bucket: &BucketStore,
+        ledger: &dyn Ledger,
+        options: &SnapshotOptions,
+        are_new: bool,
+    ) -> Result<u64, String> {
+        let _saving = self.saving.lock().await;
+        let job = CancelledAtStop(runtime.job("saving the metadata into the bucket"));
+        let saved = bucket.save_metadata(ledger, options, are_new, &self.scratch, &job.0).await;
+        saved.map_err(|error| error.to_string())
     }
 }
 
@@ -127,6 +151,7 @@ pub(super) fn start(
     buckets: &[Arc<BucketStore>],
     cluster: &Arc<Cluster>,
     access: &Arc<Access>,
+    changes: Option<&Arc<ChangeLog>>,
 ) -> Result<Option<LastSnapshot>, Failure> {
     let Context { runtime, settings, data, directory, .. } = context;
     let mut last = None;
@@ -147,7 +172,12 @@ pub(super) fn start(
             let ((begin, stopping), (end, saved)) = (shutdown(), shutdown());
             let stopping = settings.distribution.has_bucket().then_some(stopping);
             last = stopping.is_some().then_some(LastSnapshot { begin, saved });
-            let saving = upkeep.clone().save(Snapshots { every, key, access, keys, scratch }, stopping);
+            let saving = tokio::sync::Mutex::default();
+            let snapshots = Arc::new(Snapshots { every, key, access, keys, scratch, saving });
+            if let Some(changes) = changes {
+                changes.start(upkeep.bucket.clone(), snapshots.clone());
+            }
+            let saving = upkeep.clone().save(snapshots, stopping);
             runtime.spawn("save the metadata", async move {
                 saving.await;
                 end.trigger();
@@ -171,9 +201,9 @@ impl Upkeep {
     }
 
     /// Saves regularly, and for the last time when `stopping` says so.
-    async fn save(self, snapshots: Snapshots, stopping: Option<Shutdown>) {
+    async fn save(self, snapshots: Arc<Snapshots>, stopping: Option<Shutdown>) {
         let (every, reporter) = (snapshots.every, self.runtime.reporter());
-        let (mut pause, mut saved) = (every, None::<(u64, SnapshotOptions)>);
+        let (mut pause, mut saved) = (every.min(FIRST_SAVED_AFTER), None::<(u64, SnapshotOptions)>);
         let mut is_last = false;
         while !is_last {
             match &stopping {
@@ -196,11 +226,9 @@ impl Upkeep {
                 if known == Some(index) {
                     return Ok((index, options));
                 }
-                let job = CancelledAtStop(self.runtime.job("saving the metadata into the bucket"));
-                let index = bucket
-                    .save_metadata(&*ledger, &options, known.is_none(), &snapshots.scratch, &job.0)
-                    .await;
-                index.map(|index| (index, options)).map_err(|error| error.to_string())
+                let index =
+                    snapshots.save(&self.runtime, &bucket, &*ledger, &options, known.is_none()).await?;
+                Ok::<_, String>((index, options))
             };
             let result = saving.await;
             reporter.record(&UNSAVED, &result);

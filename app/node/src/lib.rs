@@ -435,10 +435,14 @@ async fn open_registry(
     let blobs = blobs::open_disk(runtime, settings, directory);
     let (cluster, blobs) = tokio::join!(cluster::open(runtime, settings, directory), blobs);
     let cluster = cluster?;
-    let ledger = swarm.accounts().ledger(cluster.ledger());
+    let changes = bucket::ChangeLog::of(runtime, settings, cluster.ledger());
+    let ledger = swarm.accounts().ledger(match &changes {
+        Some(changes) => changes.clone(),
+        None => cluster.ledger(),
+    });
     let opened = settings::Opened::new(context, ledger.clone(), access, unsaved_key, via).await?;
     let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;
-    let last_snapshot = bucket::start(context, &blobs.buckets, &cluster, access)?;
+    let last_snapshot = bucket::start(context, &blobs.buckets, &cluster, access, changes.as_ref())?;
     let old_registry =
         context.old_storage.as_ref().map(|old| old.source(context, ledger.clone())).transpose()?;
     readable::keep_secrets(context, &ledger).await?;

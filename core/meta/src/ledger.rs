@@ -35,6 +35,15 @@ pub trait Ledger: Send + Sync {
     /// As [`Ledger::submit`].
     async fn submit_at(&self, command: Command, time_ms: Option<u64>) -> Result<Applied, LedgerError>;
 
+    /// Waits until the commands that were submitted so far are also in the node's bucket, if it saves its metadata
+    /// there. A push or deletion is acknowledged only afterwards.
+    ///
+    /// # Errors
+    /// [`LedgerError::Unavailable`] if the bucket does not take them now. They stay in effect, and are saved later.
+    async fn until_saved(&self) -> Result<(), LedgerError> {
+        Ok(())
+    }
+
     /// Whether the ledger accepts changes now.
     ///
     /// # Errors

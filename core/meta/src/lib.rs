@@ -22,6 +22,7 @@ mod history;
 pub mod journal;
 pub mod ledger;
 pub mod record;
+pub mod redo;
 mod row_kind;
 mod rows;
 mod scan_marks;

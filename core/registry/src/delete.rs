@@ -201,7 +201,8 @@ impl Deleter {
         Actor::note_deleted(&tags);
         self.local.statistics.delete(Content::Manifest);
         self.fetcher.names.deleted(repository).await;
-        self.gc.note_deleted(repository, digest)
+        self.gc.note_deleted(repository, digest)?;
+        Ok(self.local.ledger.until_saved().await?)
     }
 
     /// The images of the immutable tags that this node knows. A mirrored repository has no immutable tags.
@@ -265,7 +266,7 @@ impl Deleter {
         let command = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
         self.local.submit(command).await??;
         self.local.statistics.delete(Content::Blob);
-        Ok(())
+        Ok(self.local.ledger.until_saved().await?)
     }
 }
 

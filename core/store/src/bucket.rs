@@ -17,6 +17,7 @@
 //! PREFIX/check                                     written and removed after a blob could not be stored (`health`)
 //! PREFIX/deleted/<id>                              deleted while it is read; removed with the last reader
 //! PREFIX/metadata/<number>-<time>-...              snapshots of the ledger (`metadata`)
+//! PREFIX/metadata/changes/<number>-<time>-...      the changes of the ledger since the newest one (`changes`)
 //! ```
 //!
 //! A chain list holds the SHA-256 states that verify single pieces of a blob. The ledger is the metadata database.
@@ -25,6 +26,7 @@
 //! random number, and the ledger records which generation is current (see the module `shared`).
 
 mod azure;
+mod changes;
 mod client;
 mod encryption;
 mod files;
@@ -60,6 +62,7 @@ use object_store::signer::{Method, Signer};
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt as _};
 use parking_lot::Mutex;
 
+pub use self::changes::{ChangeWriter, SavedChange};
 pub use self::encryption::MetadataKey;
 pub use self::files::BucketFiles;
 pub use self::health::BucketFault;

@@ -22,9 +22,9 @@ mod upload;
 pub use blob::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent};
 pub use blob_store::{BlobStore, Sharing, VerifiedFile};
 pub use bucket::{
-    AzureLogin, BucketFault, BucketFiles, BucketSettings, BucketStore, Inventory, MetadataKey,
-    PROBE_LOOK_EVERY, Recovered, S3Encryption, S3Login, Service, SnapshotOptions, forget_cluster, recover,
-    release_unless_saved,
+    AzureLogin, BucketFault, BucketFiles, BucketSettings, BucketStore, ChangeWriter, Inventory, MetadataKey,
+    PROBE_LOOK_EVERY, Recovered, S3Encryption, S3Login, SavedChange, Service, SnapshotOptions,
+    forget_cluster, recover, release_unless_saved,
 };
 pub use chain::{ChainList, PIECE_BYTES_MAX, PIECE_BYTES_MIN, piece_bytes, piece_length};
 pub use data_directory::{DataDirectory, DataDirectoryError, FORMAT};

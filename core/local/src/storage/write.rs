@@ -233,6 +233,6 @@ impl LocalStorage {
         self.submit(command).await??;
         self.statistics.delete(Content::Tag);
         names.deleted(repository).await;
-        Ok(())
+        Ok(self.ledger.until_saved().await?)
     }
 }

@@ -153,7 +153,8 @@ impl<'a> Gate<'a> {
             let replaced = copied.get(tag).map(|earlier| earlier.image.clone());
             new_tags.set(Manifest { digest, media_type, bytes }, tag, *pushed_ms, replaced).await?;
         }
-        registry.fetcher.names.replicated(&to.repository).await.map(drop)
+        registry.fetcher.names.replicated(&to.repository).await?;
+        Ok(local.ledger.until_saved().await?)
     }
 }
 

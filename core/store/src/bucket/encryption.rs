@@ -1,4 +1,4 @@
-//! Encrypts the metadata snapshots that are saved in a bucket.
+//! Encrypts the metadata snapshots that are saved in a bucket, and the changes that follow them.
 //!
 //! A snapshot is a random salt, followed by chunks that are each sealed with AES-256-GCM. The key is derived from the
 //! operator's secret and the salt by HKDF-SHA256. The nonce consists of the number of the chunk and a flag for the last
@@ -55,9 +55,31 @@ impl MetadataKey {
     pub(super) fn encrypt(&self, entropy: &dyn Entropy, plain: Blob) -> Blob {
         let mut salt = vec![0; SALT_BYTES as usize];
         entropy.fill(&mut salt);
-        let size = SALT_BYTES + plain.size + plain.size.div_ceil(CHUNK_BYTES) * TAG_BYTES;
+        let size = sealed_size(plain.size);
         Blob::new(size, Arc::new(Encrypting { cipher: self.cipher(&salt, size), salt: salt.into(), plain }))
     }
+
+    /// As [`MetadataKey::encrypt`], in memory.
+    pub(super) fn seal(&self, entropy: &dyn Entropy, plain: &[u8]) -> Result<Vec<u8>, StoreError> {
+        let mut sealed = vec![0; SALT_BYTES as usize];
+        entropy.fill(&mut sealed);
+        let cipher = self.cipher(&sealed, sealed_size(plain.len() as u64));
+        for (chunk, number) in plain.chunks(CHUNK_BYTES as usize).zip(0..) {
+            sealed.extend(cipher.seal(number, chunk.to_vec())?);
+        }
+        Ok(sealed)
+    }
+
+    /// Decrypts `sealed`, which is an object of `size` bytes or its first chunks. `None` if the key is wrong or a byte
+    /// was changed.
+    pub(super) fn open(&self, sealed: &[u8], size: u64) -> Option<Vec<u8>> {
+        let (salt, chunks) = sealed.split_at_checked(SALT_BYTES as usize)?;
+        self.cipher(salt, size).decrypt(SALT_BYTES, chunks)
+    }
+}
+
+fn sealed_size(plain: u64) -> u64 {
+    SALT_BYTES + plain + plain.div_ceil(CHUNK_BYTES) * TAG_BYTES
 }
 
 /// Seals and opens the chunks of one snapshot.
@@ -72,6 +94,13 @@ impl Cipher {
         nonce[..8].copy_from_slice(&chunk.to_be_bytes());
         nonce[8] = u8::from(chunk + 1 == self.chunks);
         Nonce::assume_unique_for_key(nonce)
+    }
+
+    fn seal(&self, number: u64, mut chunk: Vec<u8>) -> Result<Vec<u8>, StoreError> {
+        self.key
+            .seal_in_place_append_tag(self.nonce(number), Aad::empty(), &mut chunk)
+            .map_err(|_| StoreError::Io("cannot encrypt the metadata".to_owned()))?;
+        Ok(chunk)
     }
 
     /// Decrypts `sealed`, which consists of complete chunks and begins at `offset` in the snapshot. Returns `None` if
@@ -108,12 +137,8 @@ impl BlobRead for Encrypting {
             None => (self.salt.clone(), offset as usize),
             Some(offset) => {
                 let number = offset / SEALED_BYTES;
-                let mut chunk =
-                    read_part(&self.plain, number * CHUNK_BYTES, CHUNK_BYTES, None).await?.to_vec();
-                let Cipher { key, .. } = &self.cipher;
-                key.seal_in_place_append_tag(self.cipher.nonce(number), Aad::empty(), &mut chunk)
-                    .map_err(|_| StoreError::Io("cannot encrypt the snapshot".to_owned()))?;
-                (chunk.into(), (offset % SEALED_BYTES) as usize)
+                let chunk = read_part(&self.plain, number * CHUNK_BYTES, CHUNK_BYTES, None).await?;
+                (self.cipher.seal(number, chunk.to_vec())?.into(), (offset % SEALED_BYTES) as usize)
             }
         };
         Ok(bytes.slice(from..bytes.len().min(from + max)))
@@ -150,6 +175,8 @@ mod tests {
             });
             assert_eq!(decrypt(&key, &encrypted).as_deref(), Some(&plain[..]));
             assert_eq!(decrypt(&other, &encrypted), None);
+            let sealed = key.seal(&*runtime.entropy, &plain).unwrap();
+            assert_eq!(key.open(&sealed, sealed.len() as u64).as_deref(), Some(&plain[..]));
             assert_eq!(decrypt(&key, &encrypted[..(SALT_BYTES + SEALED_BYTES) as usize]), None);
             let mut changed = encrypted.clone();
             changed[100] ^= 1;

@@ -17,6 +17,7 @@ use futures_util::TryStreamExt as _;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
+use super::changes::{self, Batch};
 use super::encryption::MetadataKey;
 use super::owner::Owner;
 use super::{BucketAccess, BucketStore, failed, of_ledger};
@@ -32,7 +33,7 @@ const DAYS_KEPT: usize = 7;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 const SUFFIX: &str = ".jsonl.zst";
-const ENCRYPTED: &str = ".encrypted";
+pub(super) const ENCRYPTED: &str = ".encrypted";
 
 /// How a snapshot is saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,19 +49,19 @@ pub struct SnapshotOptions {
 pub(super) struct Saved {
     /// A sequence number, which orders the snapshots. The time and the index cannot order them, because clocks differ
     /// and a restored ledger repeats indexes.
-    number: u64,
+    pub(super) number: u64,
     /// The index of the last ledger command in the snapshot.
     pub(super) index: u64,
     pub(super) time_ms: u64,
     /// The id under which the writing registry owned the prefix. Two snapshots have the same writer only if they come
     /// from the same log.
-    writer: String,
+    pub(super) writer: String,
     pub(super) size: u64,
     pub(super) place: Path,
 }
 
 impl Saved {
-    fn parse(place: Path, size: u64) -> Option<Self> {
+    pub(super) fn parse(place: Path, size: u64) -> Option<Self> {
         let name = place.filename()?.trim_end_matches(ENCRYPTED).strip_suffix(SUFFIX)?.to_owned();
         let [number, time_ms, writer, index] = name.split('-').collect::<Vec<_>>()[..] else { return None };
         let number = number.parse().ok()?;
@@ -74,14 +75,41 @@ impl Saved {
     }
 }
 
+/// What a prefix has of the ledger.
+pub(super) struct Listing {
+    /// The oldest first.
+    pub(super) snapshots: Vec<Saved>,
+    pub(super) batches: Vec<Batch>,
+}
+
+impl Listing {
+    pub(super) async fn of(bucket: &dyn ObjectStore, prefix: &Path) -> Result<Self, StoreError> {
+        let folder = Path::from(format!("{prefix}/metadata"));
+        let objects: Vec<_> = bucket.list(Some(&folder)).try_collect().await.map_err(failed)?;
+        let batches = objects.iter().filter_map(|object| Batch::parse(&object.location)).collect();
+        let mut snapshots: Vec<_> =
+            objects.into_iter().filter_map(|object| Saved::parse(object.location, object.size)).collect();
+        snapshots.sort();
+        Ok(Self { snapshots, batches })
+    }
+
+    /// The snapshot with the latest state. Members of a cluster can save at the same time, so among those of the last
+    /// writer the index decides.
+    pub(super) fn newest(&self) -> Option<&Saved> {
+        let last = self.snapshots.last()?;
+        self.snapshots.iter().filter(|saved| saved.writer == last.writer).max_by_key(|saved| saved.index)
+    }
+
+    /// A number above those of all snapshots, and of the changes of earlier writers.
+    pub(super) fn next_number(&self, writer: &str) -> u64 {
+        let batches = self.batches.iter().filter(|batch| batch.writer != writer).map(|batch| batch.number);
+        batches.chain(self.snapshots.last().map(|last| last.number)).max().unwrap_or(0) + 1
+    }
+}
+
 /// The snapshots below a prefix, the oldest first.
 pub(super) async fn list(bucket: &dyn ObjectStore, prefix: &Path) -> Result<Vec<Saved>, StoreError> {
-    let folder = Path::from(format!("{prefix}/metadata"));
-    let objects: Vec<_> = bucket.list(Some(&folder)).try_collect().await.map_err(failed)?;
-    let mut saved: Vec<_> =
-        objects.into_iter().filter_map(|object| Saved::parse(object.location, object.size)).collect();
-    saved.sort();
-    Ok(saved)
+    Ok(Listing::of(bucket, prefix).await?.snapshots)
 }
 
 /// The snapshots in `saved` that are no longer kept.
@@ -98,7 +126,7 @@ fn expired(saved: Vec<Saved>) -> Vec<Saved> {
 }
 
 impl BucketStore {
-    /// Saves a snapshot of `ledger` into the bucket, and deletes old snapshots.
+    /// Saves a snapshot of `ledger` into the bucket, and deletes old snapshots and the changes that it contains.
     ///
     /// The snapshot is first written into the directory `scratch`, which is then removed. `are_new` says that the
     /// `options` may have changed since the last snapshot. Only then is a state saved again that the bucket already
@@ -116,17 +144,17 @@ impl BucketStore {
     ) -> BoxFuture<'a, Result<u64, StoreError>> {
         Box::pin(async move {
             let access = &self.access;
-            let saved = list(&*access.bucket, &access.prefix).await?;
+            let listing = Listing::of(&*access.bucket, &access.prefix).await?;
             let view = ledger.view().map_err(of_ledger)?.for_job(job);
             let index = view.index();
             let is_empty = view.repositories(None, 1).map_err(of_ledger)?.is_empty();
             // Save nothing in a bucket that the node is moving out of. Do not save the first snapshot of an empty node
             // either: that would claim the prefix, and the node may be about to join a cluster.
-            if self.leaving || (is_empty && saved.is_empty()) {
+            if self.leaving || (is_empty && listing.snapshots.is_empty()) {
                 return Ok(index);
             }
             let writer = self.writer().await?;
-            let newest = saved.last().cloned();
+            let newest = listing.newest().cloned();
             let is_needless = match &newest {
                 // The newest snapshot comes from this log. With new options, it suffices only if it is ahead of
                 // `index`.
@@ -167,7 +195,7 @@ impl BucketStore {
             drop(allocation);
 
             // Upload it.
-            let number = newest.map_or(1, |newest| newest.number + 1);
+            let number = listing.next_number(&writer);
             let place = Path::from(format!(
                 "{}/metadata/{number:010}-{time_ms}-{writer}-{index}{SUFFIX}{}",
                 access.prefix,
@@ -184,17 +212,22 @@ impl BucketStore {
 
             // Delete the expired snapshots and, once encryption is on, all unencrypted ones.
             let (unencrypted, mut kept): (Vec<_>, Vec<_>) =
-                saved.into_iter().partition(|old| options.key.is_some() && !old.is_encrypted());
-            kept.push(new);
+                listing.snapshots.into_iter().partition(|old| options.key.is_some() && !old.is_encrypted());
+            kept.push(new.clone());
             for old in expired(kept).into_iter().chain(unencrypted) {
                 access.remove(&old.place).await?;
             }
+            changes::remove(
+                access,
+                listing.batches.into_iter().filter(|batch| !batch.follows(&new)).collect(),
+            )
+            .await?;
             Ok(index)
         })
     }
 
     /// The id under which this node owns the prefix now.
-    async fn writer(&self) -> Result<String, StoreError> {
+    pub(super) async fn writer(&self) -> Result<String, StoreError> {
         if let Some(shared) = &self.shared {
             return shared.confirm_ownership(Duration::ZERO).await;
         }
@@ -204,12 +237,13 @@ impl BucketStore {
 }
 
 impl BucketAccess {
-    /// Deletes all snapshots. Called once the blobs that they refer to have left the bucket.
+    /// Deletes all snapshots and changes. Called once the blobs that they refer to have left the bucket.
     pub(super) async fn remove_saved(&self) -> Result<(), StoreError> {
-        for saved in list(&*self.bucket, &self.prefix).await? {
+        let Listing { snapshots, batches } = Listing::of(&*self.bucket, &self.prefix).await?;
+        for saved in snapshots {
             self.remove(&saved.place).await?;
         }
-        Ok(())
+        changes::remove(self, batches).await
     }
 }
 

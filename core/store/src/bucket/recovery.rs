@@ -1,4 +1,4 @@
-//! Rebuilds the ledger (the metadata database) from the snapshots in a bucket, after all disks were lost.
+//! Rebuilds the ledger (the metadata database) from the snapshots and changes in a bucket, after all disks were lost.
 //!
 //! A registry keeps its objects below a prefix, and the marker object `PREFIX/owner` identifies the owner. Blobs are
 //! grouped into 256 folders by the first byte of their digest. If a cluster shares the prefix, each object name ends in
@@ -17,10 +17,11 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use serde::Serialize;
 
+use super::changes::{self, Batch};
 use super::client::Connector;
 use super::encryption::{MetadataKey, SALT_BYTES, SEALED_BYTES};
 use super::inventory;
-use super::metadata::{self, Saved};
+use super::metadata::{self, Listing, Saved};
 use super::owner::marker_in;
 use super::probe::Probe;
 use super::reader::SPAN_BYTES;
@@ -42,7 +43,7 @@ type Folder = HashMap<Digest, Vec<u64>>;
 /// What was recovered.
 #[derive(Debug, Default, Serialize)]
 pub struct Recovered {
-    /// When the snapshot was taken, in milliseconds since 1970. Later changes are lost.
+    /// When the restored state was saved, in milliseconds since 1970.
     pub saved_ms: u64,
     /// The number of blobs that the snapshot refers to and the bucket has.
     pub blobs: u64,
@@ -54,14 +55,14 @@ pub struct Recovered {
     pub missing: Vec<Digest>,
 }
 
-/// Creates the ledger in the empty `directory` from the newest snapshot in the bucket. With `until_ms`, later snapshots
-/// are ignored.
+/// Creates the ledger in the empty `directory` from the newest snapshot in the bucket and the changes after it. With
+/// `until_ms`, what was saved later is ignored.
 ///
 /// Then deletes the marker of the prefix, so that the former owner stops and the new node can take over.
 ///
 /// # Errors
 /// [`StoreError::Io`], [`StoreError::DiskFull`]; [`StoreError::Unavailable`] if a node still runs on the prefix. After
-/// an error, the bucket is unchanged, and `directory` must not be used.
+/// an error, `directory` must not be used, and the recovery can be repeated.
 pub fn recover<'a>(
     runtime: &'a Runtime,
     settings: &'a BucketSettings,
@@ -81,42 +82,57 @@ pub fn recover<'a>(
             // Fail if a node still runs on the prefix.
             running.ask(&*runtime.clock).await?;
             // List again: a node that was stopping may have saved a newer snapshot meanwhile.
-            let saved = newest_snapshot(&*bucket, settings, &prefix, key, until_ms).await?;
+            let (saved, batches) = newest_snapshot(&*bucket, settings, &prefix, key, until_ms).await?;
             download(runtime, &*bucket, &saved, key, directory).await?;
             let ledger =
                 LocalLedger::open(runtime.clone(), directory.to_owned(), dockless_meta::Settings::default())
                     .await;
             let ledger = ledger
                 .map_err(|error| StoreError::Io(format!("`{}` cannot be used: {error}", saved.place)))?;
-            let compared =
-                compare(&*bucket, &prefix, settings.shared_prefix.is_some(), &*ledger, &saved).await;
+            let completing = async {
+                if ledger.view().map_err(of_ledger)?.index() != saved.index {
+                    return Err(StoreError::Io(format!("`{}` is damaged", saved.place)));
+                }
+                changes::apply(&*bucket, &saved, &batches, key, &*ledger).await?;
+                let saved_ms = batches.iter().map(|batch| batch.time_ms).fold(saved.time_ms, u64::max);
+                compare(&*bucket, &prefix, settings.shared_prefix.is_some(), &*ledger, saved_ms).await
+            };
+            let compared = completing.await;
             ledger.stop().await.map_err(of_ledger)?;
             // Check again that no node runs on the prefix: a node may have come back meanwhile.
-            running.check().await.and(compared)
+            running.check().await.and(compared).map(|recovered| (recovered, (saved, batches)))
         };
         let recovered = Box::pin(recovering).await;
         running.end().await;
-        let recovered = recovered?;
+        let (recovered, applied) = recovered?;
         match bucket.delete(&marker_in(&prefix)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(recovered),
-            Err(error) => Err(failed(error)),
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => return Err(failed(error)),
         }
+        // Only now can a node that has missed the probe acknowledge nothing more.
+        if newest_snapshot(&*bucket, settings, &prefix, key, until_ms).await? != applied {
+            return Err(StoreError::Unavailable(format!(
+                "a node has saved changes below `{prefix}/` meanwhile"
+            )));
+        }
+        Ok(recovered)
     })
 }
 
-/// The snapshot to recover; an error if there is none, or if `key` is missing for an encrypted snapshot or given for an
-/// unencrypted one.
+/// The snapshot to recover, and the changes after it; an error if there is none, or if `key` is missing for an
+/// encrypted snapshot or given for an unencrypted one.
 async fn newest_snapshot(
     bucket: &dyn ObjectStore,
     settings: &BucketSettings,
     prefix: &Path,
     key: Option<&MetadataKey>,
     until_ms: Option<u64>,
-) -> Result<Saved, StoreError> {
-    let mut saved = metadata::list(bucket, prefix).await.map_err(|error| settings.explain(error))?;
-    let count = saved.len();
-    saved.retain(|saved| until_ms.is_none_or(|until_ms| saved.time_ms <= until_ms));
-    let saved = saved.pop().ok_or_else(|| {
+) -> Result<(Saved, Vec<Batch>), StoreError> {
+    let mut listing = Listing::of(bucket, prefix).await.map_err(|error| settings.explain(error))?;
+    let count = listing.snapshots.len();
+    let is_wanted = |time_ms| until_ms.is_none_or(|until_ms| time_ms <= until_ms);
+    listing.snapshots.retain(|saved| is_wanted(saved.time_ms));
+    let saved = listing.newest().cloned().ok_or_else(|| {
         let which = if count == 0 { "no metadata" } else { "only newer metadata" };
         StoreError::Io(format!("`{}` has {which} below `{prefix}/`", settings.bucket))
     })?;
@@ -129,7 +145,10 @@ async fn newest_snapshot(
         };
         return Err(StoreError::Io(format!("`{}` {why}", saved.place)));
     }
-    Ok(saved)
+    // The changes after an earlier snapshot were deleted when the next one was saved.
+    let is_last = listing.snapshots.len() == count;
+    listing.batches.retain(|batch| is_last && batch.follows(&saved) && is_wanted(batch.time_ms));
+    Ok((saved, listing.batches))
 }
 
 /// Prepares a prefix for a node with a new disk, and returns whether the prefix has a snapshot to [`recover`].
@@ -255,13 +274,10 @@ async fn compare(
     prefix: &Path,
     is_shared: bool,
     ledger: &dyn Ledger,
-    saved: &Saved,
+    saved_ms: u64,
 ) -> Result<Recovered, StoreError> {
     let view = ledger.view().map_err(of_ledger)?;
-    if view.index() != saved.index {
-        return Err(StoreError::Io(format!("`{}` is damaged", saved.place)));
-    }
-    let mut recovered = Recovered { saved_ms: saved.time_ms, ..Recovered::default() };
+    let mut recovered = Recovered { saved_ms, ..Recovered::default() };
     let list = |first: u8| list_folder(bucket, prefix, first, is_shared).boxed();
     let mut folders = stream::iter((0..=u8::MAX).map(list).collect::<Vec<_>>()).buffered(FOLDERS_AT_ONCE);
     // The first byte of the digests in `folder`.

@@ -101,6 +101,10 @@ impl Ledger for SharedLedger {
         }
     }
 
+    async fn until_saved(&self) -> Result<(), LedgerError> {
+        self.own.until_saved().await
+    }
+
     fn check(&self) -> Result<(), LedgerError> {
         self.own.check()
     }
