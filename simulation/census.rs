@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dockless_meta::View;
-use dockless_oci::{RepositoryName, Tag};
-use dockless_testkit::Image;
+use dockless_oci::{Reference, RepositoryName, Tag};
+use dockless_testkit::{Image, Response};
 
 use crate::Checked;
 use crate::group::Group;
@@ -135,4 +135,49 @@ pub(crate) fn check_majority(group: &Group, image: &Image) -> Checked {
         return Ok(());
     }
     Err(format!("a push is acknowledged too early: its layers are only on {holders:?}"))
+}
+
+/// Checks a push that the member `at` of a swarm has just acknowledged: two disks have its layers and its tag. One is
+/// enough if the response says so, unless the member `is_connected` to another storage member.
+pub(crate) fn check_second_copy(
+    group: &Group,
+    at: Option<usize>,
+    (repository, tag, image): (&str, &str, &Image),
+    response: &Response,
+    is_connected: bool,
+) -> Checked {
+    let storage = group.numbers().filter(|number| !group.setup.is_cache(*number)).count();
+    if group.setup.kind != Kind::Swarm || group.acknowledge == Some(1) || group.setup.copies.min(storage) < 2
+    {
+        return Ok(());
+    }
+    if response.header("dockless-unconfirmed").is_some() {
+        if is_connected {
+            return Err(
+                "a push is acknowledged with one copy, although a storage member is connected".to_owned()
+            );
+        }
+        return Ok(());
+    }
+    let repository = RepositoryName::parse(repository).unwrap();
+    let name = Reference::parse(tag).unwrap();
+    // `None` if the tables cannot be read, as those of a member that was just killed.
+    let change = |number: usize| group.host(number).view()?.change(&repository, &name).ok();
+    let pushed = at.and_then(change).flatten();
+    // A later change may have replaced the image.
+    let has_tag = |number: usize| {
+        change(number).is_none_or(|known| {
+            known.is_some_and(|known| {
+                known.target.as_ref() == Some(&image.manifest.digest)
+                    || pushed.as_ref().is_none_or(|pushed| known.stamp >= pushed.stamp)
+            })
+        })
+    };
+    let holders = Vec::from_iter(
+        group.numbers().filter(|number| group.host(*number).has_files_of(image) && has_tag(*number)),
+    );
+    if holders.len() >= 2 {
+        return Ok(());
+    }
+    Err(format!("a push is acknowledged too early: its tag and its layers are only on {holders:?}"))
 }

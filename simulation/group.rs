@@ -54,7 +54,7 @@ impl Group {
     ) -> Checked<Self> {
         let (world, calendar) = (&simulation.runtime(), simulation.clock());
         let wires = Wires::new(world.clock.clone(), seed, setup.bytes_per_second);
-        // In half of the runs, one copy is the default, which waits a little for a second.
+        // In half of the runs, one copy is the default, which needs a second while a storage member is connected.
         let acknowledge = Some(setup.acknowledge)
             .filter(|copies| setup.kind == Kind::Swarm && (*copies > 1 || seed.is_multiple_of(2)));
         let machine = |number: usize| {

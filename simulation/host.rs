@@ -34,7 +34,7 @@ const BACKUP: &str = "/backup";
 /// Where other machines reach the registry API.
 pub(crate) const PORT: u16 = 5000;
 
-/// Longer than the 50 s for which a push waits for its replicas.
+/// Longer than the 50 s for which a push waits while no member copies it.
 const RESPONSE_MAX: Duration = Duration::from_secs(90);
 
 /// What the service of systemd gives a node to stop.

@@ -17,7 +17,7 @@ use dockless_testkit::Image;
 use serde_json::{Value, json};
 
 use crate::Checked;
-use crate::census::{Census, check_majority};
+use crate::census::{Census, check_majority, check_second_copy};
 use crate::change::{Change, Users};
 use crate::comparison::SingleNode;
 use crate::front::Front;
@@ -77,6 +77,8 @@ pub(crate) struct Run {
     turn: usize,
     /// When all members had last caught up after faults.
     recovered_at: Duration,
+    /// The members that have restarted or got a new secret since then, and may not be connected yet.
+    reconnecting: BTreeSet<usize>,
 }
 
 impl Run {
@@ -104,6 +106,7 @@ impl Run {
             has_joined_with_images: false,
             turn: 0,
             recovered_at: Duration::ZERO,
+            reconnecting: BTreeSet::new(),
         };
         if setup.logins == Logins::Always {
             run.require_logins(0).await?;
@@ -215,6 +218,7 @@ impl Run {
             Action::Fault(fault) => self.inflict(at, fault),
             Action::Restart => {
                 self.history.suspect([at]);
+                self.reconnecting.insert(at);
                 let restarted = self.group.host(at).stop().await.and(self.group.host(at).start().await);
                 self.unless_faults(restarted).await?;
             }
@@ -371,6 +375,7 @@ impl Run {
             }
             Action::Rotate => {
                 // All members connect anew.
+                self.reconnecting.extend(self.group.numbers());
                 self.history.suspect(self.group.numbers());
                 let rotated = self.group.rotate(at).await.then_some(());
                 self.unless_faults(rotated.ok_or("a rotation fails".to_owned())).await?;
@@ -388,6 +393,35 @@ impl Run {
         }
     }
 
+    /// Checks that a push that was just acknowledged would survive the loss of one machine.
+    fn check_acknowledgement(
+        &self,
+        at: Option<usize>,
+        change: Change,
+        response: &dockless_testkit::Response,
+    ) -> Checked {
+        let (Change::Push { repository, tag, image, .. }, 201) = (change, response.status) else {
+            return Ok(());
+        };
+        let (group, image) = (&self.group, &self.users.images[image]);
+        // A full disk breaks no connection.
+        let is_linked = |number: usize| {
+            let is_harmless =
+                |(hit, fault): &(usize, Fault)| *hit != number || matches!(fault, Fault::FullDisk { .. });
+            group.faults.borrow().iter().all(is_harmless)
+                && group.host(number).is_up()
+                && !self.reconnecting.contains(&number)
+        };
+        let is_connected = at.is_some_and(|at| {
+            is_linked(at)
+                && group
+                    .numbers()
+                    .any(|other| other != at && !group.setup.is_cache(other) && is_linked(other))
+        });
+        check_majority(group, image)?;
+        check_second_copy(group, at, (repository, tag, image), response, is_connected)
+    }
+
     /// With faults, a healthy member then shows what the change has touched.
     async fn record(
         &mut self,
@@ -396,11 +430,7 @@ impl Run {
         response: &dockless_testkit::Response,
     ) -> Checked {
         tracing::info!(response = shown(response), "step");
-        if let Change::Push { image, .. } = change
-            && response.status == 201
-        {
-            check_majority(&self.group, &self.users.images[image])?;
-        }
+        self.check_acknowledgement(at, change, response)?;
         if let Some(single) = &self.single {
             let may_keep_garbage = self.group.setup.kind == Kind::Swarm && self.history.has_collected;
             return single.follow(change, response, may_keep_garbage).await;
@@ -473,6 +503,7 @@ impl Run {
     pub(crate) async fn heal(&mut self) -> Checked {
         self.group.heal().await?;
         self.recovered_at = self.group.world.clock.monotonic();
+        self.reconnecting.clear();
         let census = Census::take(&self.group, &self.users.images, &self.scope);
         let expected = match &self.single {
             Some(single) => Some(single.observer().state(&self.scope, true).await?),

@@ -1,5 +1,6 @@
 //! Situations that need particular steps, or have expectations that the model of the random plans lacks.
 
+mod acknowledgements;
 mod clocks;
 mod departures;
 mod disks;

@@ -38,8 +38,18 @@ impl Run {
         let (healthy, setup) = (self.group.healthy(), &self.group.setup);
         let (members, storage) =
             (self.group.numbers().count(), healthy.iter().filter(|one| !setup.is_cache(**one)));
+        // By default, a push needs a second copy while a broken storage member is still connected.
+        let may_be_connected = |one: usize| {
+            !setup.is_cache(one)
+                && !healthy.contains(&one)
+                && self.group.host(one).is_up()
+                && !self.group.faults.borrow().contains(&(one, Fault::Isolate))
+        };
+        let needs_second_copy =
+            self.group.acknowledge.is_none() && self.group.numbers().any(may_be_connected);
+        let copies = if needs_second_copy { 2 } else { setup.acknowledge };
         let is_enough = match setup.kind {
-            Kind::Swarm => storage.count() >= setup.acknowledge && healthy.len() > 1,
+            Kind::Swarm => storage.count() >= copies && healthy.len() > 1,
             Kind::Cluster => healthy.len() * 2 > members,
         };
         if !is_enough {

@@ -33,6 +33,11 @@ impl Run {
             }
         }
         let response = self.users.change(self.group.host(at), push).await;
+        // A line that is just back may not carry a connection yet.
+        if matches!(line, Line::JustBack) {
+            self.reconnecting.extend(&far);
+        }
+        self.check_acknowledgement(Some(at), push, &response)?;
         self.history.record(Some(at), push, &response);
         let seen = self.observer(self.group.host(reader)).pull(repository, tag).await?;
         if response.status == 201 && ![Seen::Image(image), Seen::Unavailable].contains(&seen) {

@@ -134,15 +134,15 @@ impl Run {
         }
     }
 
-    /// A push that waits for a second copy survives the loss of the first, unless `dockless pulls` marks it.
+    /// A push that waits for a second copy survives the loss of the first.
     async fn push_and_lose_disk(&mut self, at: usize, push: Change) -> Checked {
         self.calm().await?;
-        let marked = self.group.host(at).unconfirmed().await?.len();
         let response = self.users.change(self.group.host(at), push).await;
+        self.check_acknowledgement(Some(at), push, &response)?;
         self.history.record(Some(at), push, &response);
         let setup = &self.group.setup;
         let waits = setup.kind == Kind::Cluster || self.group.acknowledge != Some(1) || setup.is_cache(at);
-        if response.status == 201 && waits && self.group.host(at).unconfirmed().await?.len() == marked {
+        if response.status == 201 && waits {
             Rare::DiskLostAfterPush.note();
             self.group.replace_disk(at, true).await?;
         }

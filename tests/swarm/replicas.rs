@@ -46,7 +46,7 @@ async fn leaving_hands_over_untagged_images_platforms_and_signatures() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_or_disconnected_member_is_no_replica() {
-    let a = member(51, None, &[TWO_COPIES], &[]);
+    let a = member(51, None, &[TWO_COPIES, ("DOCKLESS_SWARM_ACKNOWLEDGE", "1")], &[]);
     let full = member(51, Some(a.port()), &[TWO_COPIES, FULL], &[]);
     a.knows(1).await;
     let images = [1, 2, 3, 4, 5, 6].map(|seed| (format!("app{seed}"), ImageBuilder::new(seed).build()));

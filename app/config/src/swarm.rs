@@ -54,9 +54,9 @@ pub struct Swarm {
     pub role: Role,
     /// The number of replicas of each pushed repository; 1 stores it only where it was pushed.
     pub copies: usize,
-    /// How many nodes must have a push before it is acknowledged. Without them, the push fails with 503 after 50
-    /// seconds, or after ten minutes while a member is still copying. If it is not set, a push waits up to ten seconds
-    /// for a second copy, and then succeeds with a warning.
+    /// How many nodes must have a push before it is acknowledged. The push waits while a member is copying, and fails
+    /// with 503 after 50 seconds in which none is. If it is not set, a push needs a second copy whenever another storage
+    /// member is connected.
     pub(crate) acknowledge: Option<usize>,
     /// How long a node may be unreachable before its replicas are recreated on other nodes.
     pub(crate) absent_after: Period,

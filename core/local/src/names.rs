@@ -35,7 +35,7 @@ pub enum Freshness {
 pub enum Copies {
     /// As many nodes have the change as the settings require.
     Enough,
-    /// No other member has confirmed it yet.
+    /// No other member that could store it is reachable.
     OnlyHere,
 }
 
@@ -111,6 +111,12 @@ pub enum NamesError {
         /// The last error of a member that should store a replica.
         problem: String,
     },
+    /// Other storage members are reachable, but none could store a push. The text is the last error of one.
+    #[error(
+        "no other member of the swarm could store a copy of this push ({0}): repair that member and push again, or see \
+         `dockless swarm status`"
+    )]
+    NoSecondCopy(String),
     /// A change needs this many replicas, and the node has no members.
     #[error(
         "`swarm.acknowledge` requires {0} replicas, but this node is in no swarm: join one, or remove the setting"

@@ -19,11 +19,12 @@ use dockless_oci::manifest::{
     MANIFEST_BYTES_MAX, ManifestError, ManifestFacts, ParsedManifest, ReferenceKind,
 };
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, Lru};
 
 use crate::policy::TrustPolicy;
 use crate::push_observer::PushObserver;
 use crate::replica::Replicas;
+use crate::reservation::Reservation;
 use crate::settings::{PolicyRule, Settings};
 
 /// The maximum number of tags in one request. The specification requires at least ten; a hundred of the maximum length
@@ -32,6 +33,13 @@ pub const TAGS_PER_PUT_MAX: usize = 100;
 
 /// Larger manifests are hashed and parsed on another thread. For smaller ones, the hand-off takes longer than the work.
 const INLINE_BYTES_MAX: usize = 64 << 10;
+
+/// The number of names whose unacknowledged pushes are remembered. Each takes about 300 bytes.
+pub(crate) const UNACKNOWLEDGED_MAX: usize = 10_000;
+
+/// The names whose pushes are stored here, but still wait for their copies or have failed to get them. Each has the
+/// digest of its manifest.
+pub(crate) type Unacknowledged = Lru<(RepositoryName, Reference), Digest>;
 
 /// A request to push a manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +98,7 @@ pub struct Pusher {
     pub(crate) policy: Arc<TrustPolicy>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) observer: Arc<OnceLock<Weak<dyn PushObserver>>>,
+    pub(crate) unacknowledged: Arc<Unacknowledged>,
 }
 
 impl Pusher {
@@ -98,7 +107,48 @@ impl Pusher {
         let _ = self.observer.set(observer);
     }
 
-    /// Completes a push that is stored: waits for its replicas, and for the observer.
+    /// Whether a push of this name is stored here, but was not acknowledged. A client must not skip such a push.
+    #[must_use]
+    pub fn is_unacknowledged(&self, repository: &RepositoryName, name: &Reference) -> bool {
+        self.unacknowledged.get(&(repository.clone(), name.clone())).is_some()
+    }
+
+    /// If a push of this name [is unacknowledged](Pusher::is_unacknowledged), waits as that push does.
+    pub fn await_acknowledgement<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        name: &'a Reference,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(digest) = self.unacknowledged.get(&(repository.clone(), name.clone())) else {
+                return Ok(());
+            };
+            self.secure(repository, &digest, vec![name.clone()]).await.map(drop)
+        })
+    }
+
+    /// Waits until a stored push would survive the loss of this machine: the bucket has its metadata, if the node has
+    /// one, and other members have their replicas.
+    async fn secure(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        names: Vec<Reference>,
+    ) -> Result<Copies, Error> {
+        let keys: Vec<_> = names.into_iter().map(|name| (repository.clone(), name)).collect();
+        for key in &keys {
+            self.unacknowledged.insert(key.clone(), digest.clone());
+        }
+        let copies = self.fetcher.names.replicated(repository).await?;
+        self.local.ledger.until_saved().await?;
+        // A later push of another image may be waiting under the same tag.
+        for key in keys.iter().filter(|key| self.unacknowledged.get(key).as_ref() == Some(digest)) {
+            self.unacknowledged.remove(key);
+        }
+        Ok(copies)
+    }
+
+    /// Completes a push that is stored: waits for its copies, and for the observer.
     async fn complete(
         &self,
         repository: &RepositoryName,
@@ -106,7 +156,11 @@ impl Pusher {
         tags: &[Tag],
         subject: Option<&Digest>,
     ) -> Result<Copies, Error> {
-        let copies = self.fetcher.names.replicated(repository).await?;
+        let names = match tags {
+            [] => vec![Reference::Digest(digest.clone())],
+            tags => tags.iter().cloned().map(Reference::Tag).collect(),
+        };
+        let copies = self.secure(repository, digest, names).await?;
         if let Some(observer) = self.observer.get().and_then(Weak::upgrade) {
             observer.on_push(repository, digest, tags, subject).await?;
         }
@@ -192,6 +246,7 @@ impl Pusher {
         }
 
         // Write the manifest and its tags to the ledger.
+        let reservation = Reservation::of(&self.local, &self.fetcher, repository, &tags, &digest).await?;
         let mut changed_tags = Vec::new();
         for tag in &tags {
             if request.if_match.is_some() || !self.keeps_immutable_tag(repository, tag, &digest).await? {
@@ -222,6 +277,9 @@ impl Pusher {
             self.local.repeated_tags(repository, &digest, if pushed_ms.is_none() { &tags } else { &[] })?;
         let expiry_guard = if is_new { None } else { Some(self.local.expiry.read().await) };
         match pushed_ms {
+            _ if !reservation.is_empty() => {
+                Box::pin(self.commit_reserved(reservation, put, pushed_ms)).await?
+            }
             Some(pushed_ms) => Box::pin(self.commit_imported(put, pushed_ms)).await?,
             // Bypass the lock for immutable tags when an S3 object is written, so that such writes do not queue up.
             None if is_new && matches!(&tags[..], [tag] if is_mutable_object(tag)) => {
@@ -246,6 +304,22 @@ impl Pusher {
     pub(crate) async fn commit(&self, put: PutManifest) -> Result<(), Error> {
         let is_mirrored = self.fetcher.sources.is_mirrored(&put.repository);
         self.local.commit(put, is_mirrored).await
+    }
+
+    async fn commit_reserved(
+        &self,
+        reservation: Reservation,
+        put: PutManifest,
+        pushed_ms: Option<u64>,
+    ) -> Result<(), Error> {
+        let pusher = self.clone();
+        let write = async move {
+            match pushed_ms {
+                Some(pushed_ms) => pusher.commit_imported(put, pushed_ms).await,
+                None => pusher.commit(put).await,
+            }
+        };
+        reservation.commit(&self.local, write).await
     }
 
     /// Stores a manifest, and creates its tags with the earlier time `pushed_ms`.
@@ -380,7 +454,7 @@ impl Pusher {
     /// Whether an immutable tag points to this manifest already, so that pushing it again changes nothing.
     ///
     /// A repeated push leaves the tag unchanged on every kind of node. This matters in a swarm, where the earliest push
-    /// keeps an immutable tag: with a new push time, the tag could lose against a later push of another image.
+    /// wins a conflict: with a new push time, the tag could lose against a later push at a member without the rule.
     async fn keeps_immutable_tag(
         &self,
         repository: &RepositoryName,
@@ -448,6 +522,9 @@ impl Pusher {
                 // The check below may return without submitting a command, so this member's tables must be current.
                 cluster.catch_up().await?;
             }
+            let reservation =
+                Reservation::of(&self.local, &self.fetcher, repository, std::slice::from_ref(tag), digest)
+                    .await?;
             if self.keeps_immutable_tag(repository, tag, digest).await? {
                 return self.complete(repository, digest, std::slice::from_ref(tag), None).await;
             }
@@ -464,7 +541,10 @@ impl Pusher {
                 // Submit under the repository's lock, with an empty check. The ledger checks the tag itself, but a
                 // concurrent deletion of the manifest looks for immutable tags under that lock, and must not miss this
                 // tag.
-                self.local.submit_checked("tag set", repository.clone(), command, |_, _| Ok(())).await?;
+                let (local, repository) = (self.local.clone(), repository.clone());
+                let write =
+                    async move { local.submit_checked("tag set", repository, command, |_, _| Ok(())).await };
+                reservation.commit(&self.local, write).await?;
             } else {
                 self.local.submit(command).await??;
             }

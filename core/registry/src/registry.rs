@@ -29,7 +29,7 @@ use crate::layer_source::LayerSources;
 use crate::layers::Indexer;
 use crate::policy::TrustPolicy;
 use crate::prefetch::Prefetcher;
-use crate::push::Pusher;
+use crate::push::{Pusher, Unacknowledged};
 use crate::push_observer::PushObserver;
 use crate::recent_pushes::RecentPushes;
 use crate::replica::Replicas;
@@ -91,6 +91,7 @@ pub(crate) struct Shared {
     pub(crate) decryption: Arc<DecryptionCache>,
     pub(crate) recent_pushes: RecentPushes,
     push_observer: Arc<OnceLock<Weak<dyn PushObserver>>>,
+    unacknowledged: Arc<Unacknowledged>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -113,6 +114,7 @@ impl Registry {
             decryption: Arc::default(),
             recent_pushes: RecentPushes::default(),
             push_observer: Arc::default(),
+            unacknowledged: Arc::new(Unacknowledged::new(crate::push::UNACKNOWLEDGED_MAX)),
         };
         let registry = Self::wire(Arc::new(shared), upkeep, fetcher, Arc::new(views));
         registry.jobs().handle(retention::KIND, Arc::<RetentionRules>::downgrade(&registry.retention));
@@ -159,6 +161,7 @@ impl Registry {
             policy: policy.clone(),
             replicas: replicas.clone(),
             observer: shared.push_observer.clone(),
+            unacknowledged: shared.unacknowledged.clone(),
         });
         let deleter = Arc::new(Deleter {
             local: local.clone(),

@@ -48,7 +48,7 @@ pub struct Settings {
     /// The number of nodes that keep each pushed repository.
     pub copies: usize,
     /// The number of nodes that must have the content before a push is acknowledged. With `None`, one node is enough,
-    /// but a push waits a few seconds for a second copy.
+    /// but a push waits for a second copy while another storage member is reachable.
     pub acknowledge: Option<usize>,
     /// The time after which a disconnected member is replaced as a replica holder.
     pub absent_after: Duration,

@@ -7,6 +7,7 @@ mod decrypted;
 mod deltas;
 mod imported;
 mod lists;
+mod long_push;
 mod manifests;
 pub mod meant;
 mod multipart;

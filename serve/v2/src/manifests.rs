@@ -17,7 +17,7 @@ use dockless_registry::{
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 
-use super::{Answer, conditions, meant};
+use super::{Answer, conditions, long_push, meant};
 
 /// The earlier digests of a tag in one header. Proxies accept about 4 KiB of headers.
 const EARLIER_MAX: usize = 32;
@@ -45,6 +45,14 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         // An image that the node only sees in an engine, a cache or another registry must be pushed all the same.
         let is_push = precedes_push(call, repository, wanted);
         if is_push && !call.registry.contents().was_pushed(repository, wanted).await? {
+            return Err(Error::ManifestUnknown.into());
+        }
+        // A push that was refused or abandoned is stored here, but may have no copy. Engines give up on a long wait.
+        let pusher = call.registry.pusher();
+        if is_push
+            && pusher.is_unacknowledged(repository, wanted)
+            && (call.is_from_engine() || pusher.await_acknowledgement(repository, wanted).await.is_err())
+        {
             return Err(Error::ManifestUnknown.into());
         }
         let tag_use = if is_push { TagUse::Write } else { tag_use(call) };
@@ -151,6 +159,7 @@ async fn stored(
     with_earlier: bool,
 ) -> Answer {
     let registry = call.registry;
+    registry.pusher().await_acknowledgement(repository, reference).await?;
     let found = match reference {
         Reference::Tag(tag) => {
             registry.contents().stored_tag(repository, tag).await?.map(|image| (image.digest, image.since_ms))
@@ -250,7 +259,11 @@ pub(super) async fn put(call: &mut Call<'_>, repository: &RepositoryName, refere
     let context = call.context(repository);
     let request = PutRequest { reference, tags, content_type, bytes, if_match };
     call.gate().mount_meant(&context, &request).await?;
-    let done: PutDone = call.registry.pusher().put_manifest_at(&context, request, pushed_ms).await?;
+    let push = call.registry.pusher().put_manifest_at(&context, request, pushed_ms);
+    let done: PutDone = match long_push::in_time(call, push).await {
+        Some(done) => done?,
+        None => return long_push::ask_to_repeat(call),
+    };
     // After `docker build --push`, buildx has the engine read the manifest to learn its digest.
     if call.header(header::USER_AGENT).is_some_and(|agent| agent.starts_with("docker/")) {
         call.gate().allow_read_back(&context, &done.digest, &call.client()).await;

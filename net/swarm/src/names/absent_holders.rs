@@ -33,7 +33,7 @@ use super::{NameLookup, NameResolver};
 /// How long a read waits for a connected holder. Clients give up after 30 seconds.
 pub(super) const READ_WITHIN: Duration = DOWN_AFTER;
 
-/// How long a push waits for a connected holder. The push then waits ten seconds for its second copy.
+/// How long a push waits for a connected holder. The push then waits for its second copy.
 pub(super) const ANNOUNCED_WITHIN: Duration = Duration::from_secs(12);
 
 /// A holder with a longer round trip is late because of its network link, so this node waits for it even if other

@@ -1,24 +1,32 @@
 //! Delays the response to a client's push or deletion until other members have confirmed replicas.
+//!
+//! A push waits for as long as a member reports that it is copying. That member ends a download that stalls, which
+//! counts as a failure, and after two failures the next member gets the offer. Unless `swarm.acknowledge` is set, a
+//! push succeeds with one copy only if no reachable member may store the repository.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
-use dockless_peers::LocalReplicas as _;
+use dockless_peers::{LocalReplicas as _, Members};
 use dockless_registry::{Copies, NamesError};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 
+use super::offer::ANSWER_MAX;
+use super::tracker::{Replica, Tracked};
 use super::{RETRY_MIN, Replication};
 
-/// How long a push waits for `swarm.acknowledge` replicas. Many proxies give up after a minute, and would hide the
-/// reason.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(50);
-/// The maximum total wait, which applies while a member keeps reporting that it is still copying.
-const ACKNOWLEDGED_WHILE_COPYING: Duration = Duration::from_secs(600);
+/// How long a change waits for its replicas while no member is copying. Many proxies give up after a minute, and would
+/// hide the reason.
+const IDLE_MAX: Duration = Duration::from_secs(50);
 
-/// How long a push waits for a second copy if `swarm.acknowledge` is not set. Clients give up after 30 seconds.
-const SECOND_COPY_WITHIN: Duration = Duration::from_secs(10);
+/// How long a push is retried although all members have failed, because a fault may be brief.
+const RETRIED_FOR: Duration = Duration::from_secs(10);
+
+/// How long a push waits for the last member after losing it, because a connection that was reset returns at once.
+const RETURN_WITHIN: Duration = Duration::from_secs(3);
 
 impl Replication {
     /// Replicates a change that a client made here. Returns when `swarm.acknowledge` nodes have it.
@@ -45,7 +53,7 @@ impl Replication {
             self.require_copies(repository, index, own, wanted).await?;
         } else if is_push && settings.acknowledge.is_none() && self.expects_others() {
             let copies = self.peers.until_stopped(self.await_second_copy(repository, index)).await;
-            return Ok(copies.unwrap_or(Copies::OnlyHere));
+            return copies.unwrap_or(Err(NamesError::Reconnecting));
         }
         Ok(Copies::Enough)
     }
@@ -81,8 +89,7 @@ impl Replication {
             if copies >= wanted {
                 return Ok(());
             }
-            let until = copying_at.unwrap_or(begun).max(begun) + ACKNOWLEDGED_WITHIN;
-            if clock.monotonic() > until.min(begun + ACKNOWLEDGED_WHILE_COPYING) {
+            if clock.monotonic() > copying_at.unwrap_or(begun).max(begun) + IDLE_MAX {
                 let problem = problem.unwrap_or_else(|| "too few members respond".to_owned());
                 return Err(NamesError::TooFewReplicas { confirmed: copies, required: wanted, problem });
             }
@@ -93,34 +100,89 @@ impl Replication {
         }
     }
 
-    /// Waits until one other member confirms the change. Gives up early if no confirmation can be expected soon.
-    async fn await_second_copy(self: &Arc<Self>, repository: &RepositoryName, index: u64) -> Copies {
+    /// Waits until one other member confirms the changes up to `index`, or none that could is reachable.
+    async fn await_second_copy(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        index: u64,
+    ) -> Result<Copies, NamesError> {
         let clock = &*self.peers.runtime.clock;
-        let until = clock.monotonic() + SECOND_COPY_WITHIN;
+        let begun = clock.monotonic();
         let mut progress = self.state.progress.subscribe();
+        let mut reachable_at = None;
+        // End the back-off after earlier failures: a push is refused only for a fault that still exists.
+        if let Some(tracked) = self.state.tracker.lock().repositories.get_mut(repository) {
+            tracked.replicas.values_mut().for_each(|replica| replica.retry_at = Duration::ZERO);
+        }
         loop {
+            if !self.needs_replicas(repository) {
+                return Ok(Copies::Enough);
+            }
             let members = self.locator.present();
+            let mirrors = self.peers.mirrors_of(repository);
+            self.replicate(repository, &members);
+            let now = clock.monotonic();
             {
                 let mut tracker = self.state.tracker.lock();
                 let tracked = tracker.repositories.entry(repository.clone()).or_default();
-                let is_copied = |index| tracked.fewest_replicas(&members, index, Member::is_reachable) > 0;
-                if is_copied(index) {
-                    return Copies::Enough;
+                if tracked.fewest_replicas(&members, index, Member::is_reachable) > 0 {
+                    return Ok(Copies::Enough);
                 }
-                // Do not wait while an earlier push is overdue: each manifest of an image would wait again behind the
-                // same slow copy.
-                let is_behind = tracked.overdue.is_some_and(|earlier| !is_copied(earlier));
-                if is_behind || tracked.is_settled || !members.values().any(Member::is_reachable) {
-                    return Copies::OnlyHere;
-                }
-                if clock.monotonic() >= until {
-                    tracked.overdue = Some(index);
-                    return Copies::OnlyHere;
+                let outlook = Outlook::of(tracked, &members, &mirrors);
+                // A copy that fills the link can delay the heartbeats, so that its member seems to be away.
+                let is_copying = tracked.copying_at.is_some_and(|at| now < at + ANSWER_MAX);
+                let idle = now.saturating_sub(tracked.copying_at.unwrap_or(begun).max(begun));
+                let may_return = reachable_at.is_some_and(|at| now < at + RETURN_WITHIN);
+                match outlook {
+                    Outlook::Alone | Outlook::Unwanted if is_copying => {}
+                    Outlook::Alone if may_return => {}
+                    Outlook::Alone | Outlook::Unwanted => return Ok(Copies::OnlyHere),
+                    Outlook::Awaited if idle < IDLE_MAX => reachable_at = Some(now),
+                    Outlook::Failed if now < begun + RETRIED_FOR => reachable_at = Some(now),
+                    Outlook::Awaited | Outlook::Failed => {
+                        let problem = tracked.problem().unwrap_or_else(|| "none responds".to_owned());
+                        return Err(NamesError::NoSecondCopy(problem));
+                    }
                 }
             }
-            self.replicate(repository, &members);
             // Check again when replication makes progress or the timeout expires.
             let _ = timeout(clock, RETRY_MIN, progress.changed()).await;
+        }
+    }
+}
+
+/// Whether a change that no other member has confirmed can still get a copy.
+enum Outlook {
+    /// No other storage member is reachable.
+    Alone,
+    /// An offer is running or due.
+    Awaited,
+    /// The reachable members do not store this repository, by their settings.
+    Unwanted,
+    /// All reachable members that should store it have failed repeatedly.
+    Failed,
+}
+
+impl Outlook {
+    /// `mirrors` are the members that mirror the repository, and so store nothing that is pushed to it.
+    fn of(tracked: &Tracked, members: &Members, mirrors: &[NodeId]) -> Self {
+        if !members.values().any(Member::is_reachable) {
+            return Self::Alone;
+        }
+        let is_candidate =
+            |node| members.get(node).is_some_and(Member::is_reachable) && !mirrors.contains(node);
+        let replicas: Vec<&Replica> = tracked
+            .replicas
+            .iter()
+            .filter(|(node, _)| is_candidate(*node))
+            .map(|(_, replica)| replica)
+            .collect();
+        if !tracked.is_settled || replicas.iter().any(|replica| replica.is_active) {
+            Self::Awaited
+        } else if replicas.iter().all(|replica| replica.is_refused) {
+            Self::Unwanted
+        } else {
+            Self::Failed
         }
     }
 }

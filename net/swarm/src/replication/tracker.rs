@@ -56,8 +56,6 @@ pub(super) struct Tracked {
     /// The ledger index at which timestamps in the repository were last replaced. The ledger has no event for such a
     /// change, so only a full comparison of the replicas finds it.
     pub(super) restamped: u64,
-    /// The ledger index of the last push that gave up waiting for a second copy.
-    pub(super) overdue: Option<u64>,
     pub(super) refill: Option<Refill>,
     /// The time of its entry in the queue.
     pub(super) due: Option<Duration>,

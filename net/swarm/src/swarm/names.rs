@@ -15,6 +15,10 @@ use dockless_runtime::async_trait;
 use super::Swarm;
 use crate::connection::Running;
 
+/// How often a push looks whether this node has reconnected to its swarm, which takes ten seconds in all.
+const RECONNECTION_POLLS: usize = 20;
+const RECONNECTION_PAUSE: Duration = Duration::from_millis(500);
+
 impl Swarm {
     /// The running parts of this node, if it is in a swarm and shares the repository.
     pub(crate) fn running_for(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
@@ -28,12 +32,9 @@ impl Swarm {
             // No other member can get a copy now. Fail if more than one copy is required.
             let settings = &self.connection.settings;
             if self.connection.is_reconnecting() {
-                if required > 1 {
+                let needs_second_copy = is_push && settings.acknowledge.is_none() && settings.copies > 1;
+                if required > 1 || needs_second_copy {
                     return Err(NamesError::Reconnecting);
-                }
-                // By default a push waits briefly for a second copy, so report that there is none.
-                if settings.acknowledge.is_none() && settings.copies > 1 {
-                    return Ok(Copies::OnlyHere);
                 }
             } else if required > 1 && !self.connection.is_in_cluster() {
                 return Err(NamesError::NoSwarm(required));
@@ -89,7 +90,16 @@ impl Names for Swarm {
     }
 
     async fn pushed(&self, repository: &RepositoryName) -> Result<Copies, NamesError> {
-        self.on_change(repository, true).await
+        // Outlast a reconnection, because not every client repeats a push that is refused.
+        for _ in 0..RECONNECTION_POLLS {
+            match self.on_change(repository, true).await {
+                Err(NamesError::Reconnecting) => {
+                    self.connection.runtime.clock.sleep(RECONNECTION_PAUSE).await
+                }
+                result => return result,
+            }
+        }
+        Err(NamesError::Reconnecting)
     }
 
     async fn deleted(&self, repository: &RepositoryName) -> Result<(), NamesError> {
