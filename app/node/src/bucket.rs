@@ -92,7 +92,7 @@ impl Snapshots {
             runtime.blocking("read the protection", move || LastProtection::read(&*disk, &keys)).await;
         let record = record.map_err(|lost| lost.to_string())?.map_err(|failure| failure.message)?;
         let rows = restore::snapshot_rows(record.for_snapshot(self.access.required()));
-        Ok(SnapshotOptions { key: self.key.clone(), rows })
+        Ok(SnapshotOptions { key: self.key.clone(), rows, is_awaited: false })
     }
 
     /// See [`BucketStore::save_metadata`].

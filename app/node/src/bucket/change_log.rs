@@ -12,15 +12,18 @@ use bytes::Bytes;
 use dockless_config::Settings;
 use dockless_meta::{Applied, Command, Event, Ledger, LedgerError, View, record, redo};
 use dockless_runtime::{Runtime, async_trait, timeout};
-use dockless_store::{BucketStore, ChangeWriter, SavedChange};
+use dockless_store::{BucketStore, ChangeWriter, SavedChange, SnapshotOptions};
 use dockless_swarm::LOGIN_KEY_ROWS;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::Snapshots;
 
-/// How long changes gather that nobody waits for, and the pause after a failure.
+/// How long changes gather that nobody waits for.
 const GATHERED_FOR: Duration = Duration::from_secs(1);
+
+/// After each failure that time doubles, up to this limit.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The limit of the queue, which only an outage reaches. A snapshot then replaces the changes in it.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -108,8 +111,9 @@ impl ChangeLog {
         self.runtime.spawn("save the changes", async move {
             let mut writer = None;
             let mut has_failed = false;
+            let mut pause = GATHERED_FOR;
             loop {
-                let _ = timeout(&*clock, GATHERED_FOR, awaited.notified()).await;
+                let _ = timeout(&*clock, pause, awaited.notified()).await;
                 let Some((log, bucket)) = log.upgrade().zip(bucket.upgrade()) else { return };
                 let waiting = std::mem::take(&mut log.queue.lock().waiting);
                 let result = log.save(&bucket, &snapshots, &mut writer).await;
@@ -119,6 +123,7 @@ impl ChangeLog {
                     tracing::warn!(%error, "cannot save changes into the bucket; pushes and deletions get 503 until it works");
                 }
                 has_failed = result.is_err();
+                pause = if has_failed { PAUSE_MAX.min(2 * pause) } else { GATHERED_FOR };
                 for waiter in waiting {
                     // The client may be gone.
                     let _ = waiter.send(!has_failed);
@@ -149,7 +154,7 @@ impl ChangeLog {
                 None => bucket.change_writer(key).await.map_err(|error| error.to_string())?,
             };
             if current.is_none() || gaps > 0 {
-                let options = snapshots.options(&self.runtime).await?;
+                let options = SnapshotOptions { is_awaited: true, ..snapshots.options(&self.runtime).await? };
                 snapshots.save(&self.runtime, bucket, &*self.ledger, &options, true).await?;
                 current = bucket.change_writer(key).await.map_err(|error| error.to_string())?;
             }

@@ -174,6 +174,10 @@ impl BucketStore {
         Box::pin(self.outage.interrupt(async move {
             let BucketAccess { runtime, prefix, .. } = &*self.access;
             let Some(index) = changes.iter().map(|change| change.index).max() else { return Ok(true) };
+            // A member that was removed from its cluster must write nothing under the cluster's id.
+            if self.writer().await? != writer.id {
+                return Ok(false);
+            }
             let (bytes, encrypted) = match key {
                 Some(key) => (key.seal(&*runtime.entropy, &encode(changes))?, ENCRYPTED),
                 None => (encode(changes), ""),
@@ -183,7 +187,7 @@ impl BucketStore {
             let (time_ms, random) = (runtime.clock.unix_ms(), hex_id(&*runtime.entropy, 4));
             let name = format!("{number:010}-{time_ms}-{id}-{index}-{random}{SUFFIX}{encrypted}");
             self.access.put(&Path::from(format!("{prefix}/metadata/changes/{name}")), bytes.into()).await?;
-            // Check the owner afterwards: a recovery that takes the prefix over from now on finds the batch.
+            // Check the owner again: a recovery that takes the prefix over from now on finds the batch.
             Ok(self.writer().await? == *id)
         }))
     }

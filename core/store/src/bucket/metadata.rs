@@ -42,6 +42,9 @@ pub struct SnapshotOptions {
     pub key: Option<MetadataKey>,
     /// The rows in which the snapshot differs from the ledger.
     pub rows: RowEdits,
+    /// Whether a push waits for the snapshot. The next one then deletes what this one makes needless, so that the push
+    /// does not depend on deletions.
+    pub is_awaited: bool,
 }
 
 /// A snapshot in the bucket, named `NUMBER-TIME-WRITER-INDEX.jsonl.zst`, followed by [`ENCRYPTED`] if it is encrypted.
@@ -208,6 +211,9 @@ impl BucketStore {
                 content = key.encrypt(&*runtime.entropy, content);
             }
             access.upload(&place, &content, &mut None).await?;
+            if options.is_awaited {
+                return Ok(index);
+            }
             let new = Saved { number, index, time_ms, writer, size, place };
 
             // Delete the expired snapshots and, once encryption is on, all unencrypted ones.
