@@ -77,7 +77,7 @@ fn two_slow_clocks_do_not_correct_the_times_of_an_absent_member() {
 
 #[test]
 fn a_slow_clock_at_the_only_reachable_holder_stops_no_push() {
-    play(Setup { has_cache: true, ..swarm(4, 2) }, "", async |scene| {
+    play(Setup { has_cache: true, ..swarm(4, 2) }, "swarm.acknowledge = 1\n", async |scene| {
         scene.group.inflict(2, Fault::ClockAhead { seconds: -3_600 });
         scene.group.inflict(1, Fault::Pause);
         scene.wait(660).await;

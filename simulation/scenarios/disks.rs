@@ -138,7 +138,7 @@ fn a_member_with_a_full_disk_serves_the_newest_image_of_a_tag() {
 
 #[test]
 fn a_member_with_a_full_disk_does_not_go_back_to_the_old_image_when_the_others_fail() {
-    play(swarm(2, 2), "", async |scene| {
+    play(swarm(2, 2), "swarm.acknowledge = 1\n", async |scene| {
         scene.push(0, APP, "v1", IMAGE).await;
         scene.group.settle().await.unwrap();
         scene.group.inflict(1, Fault::FullDisk { free: 0 });

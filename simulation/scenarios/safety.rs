@@ -129,13 +129,15 @@ fn servers_that_are_reinstalled_whenever_all_are_ready_lose_nothing() {
 }
 
 #[test]
-fn a_push_has_a_second_copy_or_a_warning() {
+fn a_push_has_a_second_copy_or_is_refused_or_has_a_warning() {
     play(swarm(2, 2), "", async |scene| {
         let pushed = scene.users.change(scene.group.host(0), PUSH).await.expect(201);
         assert!(pushed.header("warning").is_none() && scene.has(1, PLATFORM));
         scene.group.inflict(1, Fault::HungDisk);
-        let began = scene.group.world.clock.monotonic();
         let push = Change::Push { repository: APP, tag: "v2", image: IMAGE, upload: Upload::Whole };
+        scene.users.change(scene.group.host(0), push).await.expect(503);
+        scene.group.inflict(1, Fault::Kill);
+        let began = scene.group.world.clock.monotonic();
         let pushed = scene.users.change(scene.group.host(0), push).await.expect(201);
         assert!(pushed.header("warning").unwrap().contains("no other member"));
         assert!((scene.group.world.clock.monotonic() - began).as_secs() < 20);
