@@ -166,9 +166,7 @@ async fn pull(runtime: &Runtime, known: &mut Known, named: &Named, decrypted: bo
     let name = named.name()?;
     let mut session = Session::open(runtime, known, &named.address).await?;
     let meta = session.list().await?;
-    let now = i64::try_from(runtime.clock.unix_ms()).ok();
-    let now = now.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()).unwrap_or(jiff::Timestamp::MAX);
-    let item = meta.current(&name, now).map_err(|error| Failure::failed(error.to_string()))?.clone();
+    let item = meta.item(&name).map_err(|error| Failure::failed(error.to_string()))?.clone();
     let target = PathBuf::from(named.file.file_name().unwrap_or_default());
     session.fetch(&item, &target, decrypted && item.method == Encryption::Rsa).await?;
     known.save(&*runtime.disk)

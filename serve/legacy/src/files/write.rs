@@ -13,7 +13,7 @@ use serde_json::json;
 use super::artifact::NewFile;
 use super::{Answer, Kind, artifact, keys, malformed, told, unknown};
 use crate::Legacy;
-use crate::formats::files::{EXPIRY, Encryptor, FileHasher, Item, Method};
+use crate::formats::files::{Encryptor, FileHasher, Item, Method, NEVER_EXPIRES};
 use crate::store::NewBlob;
 
 /// `Dockyard-Encrypt-Method`: `none` or `rsa`.
@@ -83,7 +83,7 @@ pub(super) async fn put(
         size: stored.size,
         method,
         created: now.to_string(),
-        expired: now.checked_add(EXPIRY).unwrap_or(jiff::Timestamp::MAX).to_string(),
+        expired: NEVER_EXPIRES.to_owned(),
     };
     let new = NewFile { item, digest: stored.digest };
     artifact::change(call, repository, kind, name, Some(new), |list| {

@@ -10,4 +10,4 @@ mod tests;
 pub use encrypt::{Decryptor, EncryptError, Encryptor, decrypted_size};
 pub use hash::{FileHasher, FileHashes};
 pub use keys::{KeyError, NamespaceKey, fingerprint};
-pub use meta::{EXPIRY, Item, Meta, MetaError, Method, verify};
+pub use meta::{Item, Meta, MetaError, Method, NEVER_EXPIRES, verify};

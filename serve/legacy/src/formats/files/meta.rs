@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::keys::is_signed;
 
-/// How long a file is good after it was pushed. Clients refuse it later, until it is pushed again.
-pub const EXPIRY: SignedDuration = SignedDuration::from_hours(180 * 24);
+/// The expiry time of every file. A file is good while the list has it, but the format requires a time.
+pub const NEVER_EXPIRES: &str = "9999-01-01T00:00:00Z";
 
 /// Whether a file is encrypted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub struct Item {
     pub method: Method,
     /// When it was pushed (RFC 3339).
     pub created: String,
-    /// When clients begin to refuse it (RFC 3339).
+    /// When older clients begin to refuse it (RFC 3339).
     pub expired: String,
 }
 
@@ -83,14 +83,6 @@ pub enum MetaError {
     /// The list has no such file.
     #[error("the list has no file {0}")]
     Unknown(String),
-    /// The file is too old.
-    #[error("{name} expired at {expired}: push it again")]
-    Expired {
-        /// The file.
-        name: String,
-        /// When it expired.
-        expired: String,
-    },
 }
 
 impl Meta {
@@ -110,8 +102,12 @@ impl Meta {
         before != self.items.len()
     }
 
-    /// Sets the time of the change. Clocks can go back, but the time of the list must not.
+    /// Sets the time of the change, and lifts the expiry that earlier releases gave to files.
     fn touch(&mut self, now: Timestamp) {
+        for item in &mut self.items {
+            NEVER_EXPIRES.clone_into(&mut item.expired);
+        }
+        // Clocks can go back, but the time of the list must not.
         let before = self.updated.parse::<Timestamp>().ok();
         let later = before.and_then(|before| before.checked_add(SignedDuration::from_millis(1)).ok());
         self.updated = later.map_or(now, |later| later.max(now)).to_string();
@@ -128,14 +124,9 @@ impl Meta {
         serde_json::from_slice(bytes).map_err(|error| MetaError::Malformed(error.to_string()))
     }
 
-    /// A file that is still good.
-    pub fn current(&self, name: &str, now: Timestamp) -> Result<&Item, MetaError> {
-        let item = self.items.iter().find(|item| item.name == name);
-        let item = item.ok_or_else(|| MetaError::Unknown(name.to_owned()))?;
-        match item.expired.parse::<Timestamp>() {
-            Ok(expired) if expired > now => Ok(item),
-            _ => Err(MetaError::Expired { name: name.to_owned(), expired: item.expired.clone() }),
-        }
+    /// A published file, however old it is.
+    pub fn item(&self, name: &str) -> Result<&Item, MetaError> {
+        self.items.iter().find(|item| item.name == name).ok_or_else(|| MetaError::Unknown(name.to_owned()))
     }
 }
 

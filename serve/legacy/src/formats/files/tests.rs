@@ -16,7 +16,7 @@ fn item(name: &str) -> Item {
         size: 1,
         method: Method::None,
         created: now().to_string(),
-        expired: (now() + EXPIRY).to_string(),
+        expired: NEVER_EXPIRES.to_owned(),
     }
 }
 
@@ -38,10 +38,19 @@ fn changed_old_and_foreign_lists_are_refused() {
     assert_eq!(verify(&new, &old_signature, &key.public(), None), Err(MetaError::Signature));
     let other = NamespaceKey::generate().unwrap().public();
     assert_eq!(verify(&new, &signature, &other, None), Err(MetaError::Signature));
-    assert!(read.current("linux/amd64/a", now()).is_ok());
-    assert!(matches!(read.current("linux/amd64/c", now()), Err(MetaError::Unknown(_))));
-    let later = read.current("linux/amd64/a", now() + EXPIRY);
-    assert!(matches!(later, Err(MetaError::Expired { .. })));
+    assert!(read.item("linux/amd64/a").is_ok());
+    assert!(matches!(read.item("linux/amd64/c"), Err(MetaError::Unknown(_))));
+}
+
+#[test]
+fn a_file_with_the_expiry_of_an_earlier_release_stays_good() {
+    let old = Item { expired: "2020-01-01T00:00:00Z".to_owned(), ..item("linux/amd64/a") };
+    let mut meta = Meta { items: vec![old.clone()], ..Meta::default() };
+    assert_eq!(meta.item(&old.name), Ok(&old));
+    // Older clients compare the time with their clock.
+    meta.put(item("linux/amd64/b"), now());
+    let expired: Timestamp = meta.item(&old.name).unwrap().expired.parse().unwrap();
+    assert!(expired > now() + SignedDuration::from_hours(1_000 * 365 * 24));
 }
 
 fn encrypt(key: &NamespaceKey, content: &[u8]) -> Vec<u8> {
