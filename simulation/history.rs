@@ -60,6 +60,12 @@ impl Register {
         self.writes.iter().map(|write| write.value).chain([self.agreed]).collect()
     }
 
+    /// The images that have been agreed on or acknowledged.
+    fn confirmed_images(&self) -> BTreeSet<Seen> {
+        let acknowledged = self.writes.iter().filter(|write| write.is_acknowledged).map(|write| write.value);
+        acknowledged.chain([self.agreed]).filter(|value| matches!(value, Seen::Image(_))).collect()
+    }
+
     /// The writes that no later one has replaced.
     fn open(&self) -> impl Iterator<Item = &Write> {
         self.writes.iter().filter(|write| !write.is_replaced)
@@ -156,6 +162,10 @@ impl History {
     }
 
     fn write(&mut self, name: Name, member: Option<usize>, value: Seen, is_acknowledged: bool) {
+        // No removal takes an immutable tag, whatever its member knows.
+        if value == Seen::Absent && self.is_immutable_tag(name) {
+            return;
+        }
         let Some(mut register) = self.registers.remove(&name) else { return };
         if let Seen::Image(_) = value {
             let is_rival =
@@ -176,9 +186,11 @@ impl History {
 
     /// Returns the names that it may have changed.
     pub(crate) fn record(&mut self, member: Option<usize>, change: Change, response: &Response) -> Vec<Name> {
+        let lacks_majority = String::from_utf8_lossy(&response.body).contains("was not set");
+        Rare::ImmutableTagWithoutMajority.note_if(lacks_majority);
+        let is_done = response.status < 300;
         // A cache tries several members, and passes on the last response.
-        let (is_done, is_refused) =
-            (response.status < 300, (400..500).contains(&response.status) && member.is_some());
+        let is_refused = ((400..500).contains(&response.status) || lacks_majority) && member.is_some();
         let tags = |repository| TAGS.map(|tag| Name::Tag(repository, tag));
         let gone = |names: &[Name], is_sure: bool| {
             Vec::from_iter(names.iter().map(|name| (*name, Seen::Absent, is_sure)))
@@ -304,24 +316,39 @@ impl History {
             && !TAGS.into_iter().any(names_it)
     }
 
-    fn is_immutable(&self, name: Name) -> bool {
-        self.setup.has_immutable_tags
-            && matches!(name, Name::Tag(IMMUTABLE, "v1" | "v2") | Name::Manifest(IMMUTABLE, _))
+    fn is_immutable_tag(&self, name: Name) -> bool {
+        self.setup.has_immutable_tags && matches!(name, Name::Tag(IMMUTABLE, "v1" | "v2"))
+    }
+
+    /// Checks that no two images were acknowledged for an immutable tag.
+    pub(crate) fn check_immutable_tags(&self) -> Checked {
+        for (name, register) in self.registers.iter().filter(|(name, _)| self.is_immutable_tag(**name)) {
+            let images = register.confirmed_images();
+            if images.len() > 1 {
+                return Err(format!("an immutable tag has two images: {name:?} got {images:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves out the images that an immutable tag cannot have, because it has been given another.
+    fn drop_rivals(&self, name: Name, values: &mut BTreeSet<Seen>) {
+        let register = self.registers.get(&name).filter(|_| self.is_immutable_tag(name));
+        let confirmed = register.map(Register::confirmed_images).unwrap_or_default();
+        values.retain(|value| confirmed.is_empty() || *value == Seen::Absent || confirmed.contains(value));
     }
 
     fn allowed(&self, name: Name, register: &Register) -> BTreeSet<Seen> {
         let is_changed = register.writes.iter().any(|write| write.is_acknowledged);
         let latest = register.open().map(|write| write.value).chain((!is_changed).then_some(register.agreed));
         let mut allowed: BTreeSet<_> = match name {
-            Name::Tag(..) if self.is_immutable(name) && register.agreed != Seen::Absent => {
-                [register.agreed].into()
-            }
-            // The earlier push keeps the tag, and members restore what others have deleted.
-            _ if self.is_immutable(name) => {
+            // Members restore the image of an immutable tag that another has deleted without knowing the tag.
+            Name::Manifest(IMMUTABLE, _) if self.setup.has_immutable_tags => {
                 register.past().into_iter().filter(|value| *value != Seen::Absent).chain(latest).collect()
             }
             _ => latest.collect(),
         };
+        self.drop_rivals(name, &mut allowed);
         allowed.extend(self.may_expire(name).then_some(Seen::Absent));
         allowed
     }
@@ -398,8 +425,7 @@ impl History {
         let is_known = |write: &Write| {
             write.is_acknowledged && (self.setup.kind == Kind::Cluster || self.is_healthy(write.member))
         };
-        let is_strict =
-            member.is_none_or(|member| !self.suspects.contains(&member)) && !self.is_immutable(name);
+        let is_strict = member.is_none_or(|member| !self.suspects.contains(&member));
         let writes = self.registers.get(&name).map_or(&[][..], |register| &register.writes);
         let mut values = match writes.iter().rfind(|write| is_known(write)).filter(|_| is_strict) {
             Some(last) => writes
@@ -409,6 +435,7 @@ impl History {
                 .collect(),
             None => self.past(name),
         };
+        self.drop_rivals(name, &mut values);
         values.extend(self.may_expire(name).then_some(Seen::Absent));
         values
     }
@@ -416,6 +443,7 @@ impl History {
     /// Checks a pull or a permission during faults, at a member or else at a cache.
     pub(crate) fn check_read(&self, member: Option<usize>, name: Name, seen: Seen) -> Checked {
         let mut past = self.past(name);
+        self.drop_rivals(name, &mut past);
         past.extend(self.may_expire(name).then_some(Seen::Absent));
         let is_awaited = member.is_some_and(|member| !self.skipped.contains(&member));
         let readable = if is_awaited { self.readable(member, name) } else { past.clone() };

@@ -13,6 +13,7 @@ pub(crate) enum Rare {
     Mirror,
     Rule,
     TagPushedOnBothSides,
+    ImmutableTagWithoutMajority,
     RetentionWithFaults,
     LaterJoin,
     JoinWithImages,
@@ -42,7 +43,7 @@ pub(crate) enum Rare {
 }
 
 impl Rare {
-    pub(crate) const ALL: [Self; 33] = [
+    pub(crate) const ALL: [Self; 34] = [
         Self::Cluster,
         Self::FiveVoters,
         Self::Agent,
@@ -50,6 +51,7 @@ impl Rare {
         Self::Mirror,
         Self::Rule,
         Self::TagPushedOnBothSides,
+        Self::ImmutableTagWithoutMajority,
         Self::RetentionWithFaults,
         Self::LaterJoin,
         Self::JoinWithImages,

@@ -40,7 +40,7 @@ const SKIPPED_AFTER_MS: std::ops::Range<u128> = 450..550;
 /// A cluster has a new leader this long after such an acknowledgement.
 const ELECTED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Less than the 30 days after which an absent member must be forgotten.
+/// Less than the 30 days after which an absent member misses a new secret. `scenarios/tombstones.rs` has months.
 const WEEKS_MS: i64 = 21 * 24 * 3_600_000;
 
 /// `gc --now` keeps what a push has used within ten minutes, by a clock that may have been an hour ahead.
@@ -232,6 +232,7 @@ impl Run {
             _ if is_up => self.request(at, action).await?,
             _ => {}
         }
+        self.history.check_immutable_tags()?;
         let pause = if self.single.is_some() { REUSED_FOR } else { Duration::from_millis(50) };
         self.group.world.clock.sleep(pause).await;
         Ok(())

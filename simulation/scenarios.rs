@@ -5,6 +5,7 @@ mod clocks;
 mod departures;
 mod disks;
 mod exclusions;
+mod immutable;
 mod joins;
 mod leftovers;
 mod mirrors;
@@ -17,6 +18,7 @@ mod rules;
 mod safety;
 mod shortened;
 mod sites;
+mod tombstones;
 mod uploads;
 
 use std::time::Duration;

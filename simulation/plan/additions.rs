@@ -4,8 +4,10 @@
 
 use dockless_runtime::simulation::Random;
 
-use super::{APP, ARTIFACTS, Action, Draw, Fault, FrontKind, Kind, Line, Logins, Plan, Slip, Step, TAGS};
-use crate::change::{Change, INDEX, REFERRER, Upload};
+use super::{
+    APP, ARTIFACTS, Action, Draw, Fault, FrontKind, IMMUTABLE, Kind, Line, Logins, Plan, Slip, Step, TAGS,
+};
+use crate::change::{Change, INDEX, PLAIN_IMAGES, REFERRER, Upload};
 
 /// Longer than `swarm.absent_after` and the pause of a push; than the hour of background collection; than `gc.grace`.
 const MINUTES: u64 = 11 * 60;
@@ -59,6 +61,27 @@ impl Draw<'_> {
         let (near, tag) = (self.random.below(self.setup.members - 1), self.pick(&TAGS));
         let deploy = Action::DeployAcross(self.pick(&[Line::Queued, Line::JustBack]), self.push_to(tag));
         vec![Step(self.pair().0, Action::Change(self.push_to(tag))), Step(near, deploy)]
+    }
+
+    /// Two members get different images for one immutable tag: across a partition, at once, or after a crash.
+    fn rival_releases(&mut self) -> Vec<Step> {
+        let ((one, other), tag, image) = (self.pair(), self.pick(&["v1", "v2"]), self.image());
+        let [first, second] = [image, (image + 1) % PLAIN_IMAGES].map(|image| Change::Push {
+            repository: IMMUTABLE,
+            tag,
+            image,
+            upload: Upload::Whole,
+        });
+        let delay_ms = self.random.below(40) as u64;
+        let mut steps = match self.random.below(3) {
+            0 => vec![Step(one, Action::Fault(Fault::Isolate)), Step(one, Action::Change(first))],
+            1 => vec![Step(one, Action::Together(first, delay_ms, other, Some(second)))],
+            _ => {
+                vec![Step(one, Action::Interrupted(first, delay_ms, self.crash(), self.pick(&[one, other])))]
+            }
+        };
+        steps.extend([second, first].map(|push| Step(other, Action::Change(push))));
+        steps
     }
 
     fn absence(&mut self) -> Fault {
@@ -232,6 +255,10 @@ impl Plan {
             let fault = draw.setup.has_faults.then(|| draw.absence());
             let undo = Step(draw.random.below(draw.setup.members), Action::Undo(slip, fault));
             parts.insert(draw.random.below(parts.len() + 1), vec![undo]);
+        }
+        if draw.setup.has_faults && draw.setup.has_immutable_tags && draw.flag() {
+            let steps = draw.rival_releases();
+            parts.insert(draw.random.below(parts.len() + 1), steps);
         }
         Self { steps: parts.concat(), ..self }
     }

@@ -87,27 +87,6 @@ fn a_manifest_is_refused_at_any_member_if_its_layers_were_removed_during_the_pus
 }
 
 #[test]
-fn a_deletion_is_remembered_for_ninety_days() {
-    for (days, expected) in [(89, Seen::Absent), (91, Seen::Image(IMAGE))] {
-        play(swarm(2, 2), "", async move |scene| {
-            scene.push(0, APP, "v1", IMAGE).await;
-            scene.group.settle().await.unwrap();
-            scene.stop(1).await;
-            let deletion = Change::DeleteTag { repository: APP, tag: "v1", by_rest: false };
-            scene.users.change(scene.group.host(0), deletion).await.expect(202);
-            scene.stop(0).await;
-            scene.group.calendar.jump_wall(days * 86_400_000);
-            // A node forgets old deletions when it starts.
-            scene.start(0).await;
-            scene.wait(5).await;
-            scene.group.heal().await.unwrap();
-            let observer = Observer { users: &scene.users, host: scene.group.host(0) };
-            assert_eq!(observer.pull(APP, "v1").await, Ok(expected), "after {days} days");
-        });
-    }
-}
-
-#[test]
 fn pruned_images_leave_the_bin_and_the_disk_of_every_member() {
     for (members, at) in [(2, 0), (2, 1), (3, 2)] {
         play(swarm(members, members), "", async move |scene| {

@@ -63,32 +63,47 @@ async fn no_member_deletes_a_platform_of_an_immutable_tag() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_earlier_of_two_pushes_keeps_an_immutable_tag_after_a_partition() {
+async fn a_member_without_a_majority_sets_no_immutable_tag() {
+    let [a, mut b] = swarm_of(150, &[RULE]).await;
+    let [trial, release] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    a.client().push_image("app", None, &trial).await;
+    b.remembers(1).await;
+    b.kill();
+    a.client().put_manifest("app", "v1", &trial.manifest).await.expect(503);
+    b.start_again(&[RULE]);
+    b.knows(1).await;
+    b.client().push_image("app", Some("v1"), &release).await;
+    until_served(&[&a, &b], &release).await;
+    assert!(a.swarm().tag_conflicts.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_push_at_a_member_that_is_cut_off_and_lacks_the_rule_is_reported() {
     let [mut a, mut b] = swarm_of(142, &[RULE]).await;
     a.remembers(1).await;
     b.remembers(1).await;
     let [earlier, later] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
-    b.kill();
     a.client().push_image("app", Some("v1"), &earlier).await;
     a.kill();
-    b.start_again(&[RULE]);
+    b.kill();
+    b.start_again(&[]);
     b.client().push_image("app", Some("v1"), &later).await;
     b.kill();
     a.start_again(&[RULE]);
     // This does not make it the later push.
     a.client().push_image("app", Some("v1"), &earlier).await;
-    b.start_again(&[RULE]);
+    b.start_again(&[]);
     until_served(&[&a, &b], &earlier).await;
     let (kept, rejected) = (&earlier.manifest.digest, &later.manifest.digest);
     for member in [&a, &b] {
         pull(&member.client(), "app", rejected.as_str(), &later).await;
-        let conflict = json!([{ "repository": "app", "tag": "v1", "kept": kept, "rejected": [rejected] }]);
-        member.wait_for("the conflict is reported", |status| json!(status.tag_conflicts) == conflict).await;
-        assert!(member.process().stderr_line("two images were pushed").contains(rejected.as_str()));
     }
+    let conflict = json!([{ "repository": "app", "tag": "v1", "kept": kept, "rejected": [rejected] }]);
+    a.wait_for("the conflict is reported", |status| json!(status.tag_conflicts) == conflict).await;
+    assert!(a.process().stderr_line("two images were pushed").contains(rejected.as_str()));
     assert!(a.run(&["swarm", "status"]).expect(0).stdout.contains(&format!("app@{rejected}")));
     a.client().delete(&format!("/v2/app/manifests/{rejected}")).send().await.expect(202);
-    assert!(b.swarm().tag_conflicts.is_empty());
+    assert!(a.swarm().tag_conflicts.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

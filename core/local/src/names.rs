@@ -15,6 +15,7 @@ use dockless_runtime::async_trait;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
+use crate::survey::Survey;
 
 /// Whether a tag in the ledger is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +118,31 @@ pub enum NamesError {
          `dockless swarm status`"
     )]
     NoSecondCopy(String),
+    /// Too few members have voted for a new immutable tag.
+    #[error(
+        "the immutable tag {tag} was not set, because {needed} of {voters} members must agree, and these did not \
+         confirm it: {missing}. Push again when they are back, or remove those that are gone for good with `dockless \
+         swarm forget`"
+    )]
+    NoMajority {
+        tag: Tag,
+        needed: usize,
+        voters: usize,
+        /// The names of the members whose votes are missing.
+        missing: String,
+    },
+    /// This node does not know yet whose votes a new immutable tag needs.
+    #[error(
+        "the immutable tag {0} was not set, because this node has not reached the storage members of its swarm: try \
+         again, or see `dockless swarm status`"
+    )]
+    VotersUnknown(Tag),
+    /// The push of another image has the votes for a new immutable tag.
+    #[error(
+        "the immutable tag {tag} was not set, because the member {member} may be giving it to another image: push \
+         again when that member answers, or remove it with `dockless swarm forget` if it is gone for good"
+    )]
+    TagContested { tag: Tag, member: String },
     /// A change needs this many replicas, and the node has no members.
     #[error(
         "`swarm.acknowledge` requires {0} replicas, but this node is in no swarm: join one, or remove the setting"
@@ -211,6 +237,19 @@ pub trait Names: Send + Sync {
         names: &[Reference],
     ) -> Result<AnnouncedChange, NamesError>;
 
+    /// Gets the consent of a majority of the repository's holders to give a new immutable tag to `image`. Until the
+    /// result is dropped, no node gives the tag to another image. Also succeeds if the tag turns out to exist, which
+    /// the ledger then shows.
+    ///
+    /// # Errors
+    /// There is no majority. The tag must not be set.
+    async fn reserve(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        image: &Digest,
+    ) -> Result<AnnouncedChange, NamesError>;
+
     /// Announces that this node has set names or received content. Returns when the required number of nodes have
     /// replicas.
     ///
@@ -276,6 +315,9 @@ pub trait Names: Send + Sync {
     /// # Errors
     /// As [`Names::stored_elsewhere`].
     async fn manifests_elsewhere(&self, repository: &RepositoryName) -> Result<Vec<Digest>, NamesError>;
+
+    /// Asks every member what it has.
+    async fn survey(&self) -> Survey;
 
     /// Whether this node has a replica of a repository, or has pushed to it.
     fn has_replica(&self, repository: &RepositoryName) -> bool;
@@ -348,6 +390,17 @@ impl NameSync {
         let Some(others) = &self.0 else { return Ok(AnnouncedChange::default()) };
         names.extend(manifest.cloned().map(Reference::Digest));
         others.before_change(repository, &names).await.map_err(Error::from)
+    }
+
+    /// See [`Names::reserve`].
+    pub async fn reserve(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        image: &Digest,
+    ) -> Result<AnnouncedChange, Error> {
+        let Some(others) = &self.0 else { return Ok(AnnouncedChange::default()) };
+        others.reserve(repository, tag, image).await.map_err(Error::from)
     }
 
     /// Tells other nodes of a change, and waits until enough of them have confirmed a replica.

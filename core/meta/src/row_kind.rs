@@ -98,6 +98,8 @@ kinds! {
     ExpiringTags = "expiring/", Ledger;
     /// A `registry::TagConflict`: another member's attempt to move or delete an immutable tag.
     TagConflict = "immutable/conflict/", Ledger;
+    /// A `registry::Vote` of this node for a new immutable tag, by repository and tag.
+    TagVote = "immutable/vote/", Ledger;
     /// The time at which each rule for immutable tags came into force.
     RuleAges = "immutable/rules", Ledger;
     /// The members of a cluster with which the Raft group for volumes begins.

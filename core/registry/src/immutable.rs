@@ -1,5 +1,8 @@
 //! Enforces immutable tags in a swarm, where the latest change of a tag or manifest would otherwise win.
 //!
+//! A new tag needs the [`votes`] of a majority, so members with the rule never give it different images. The rest of
+//! this module deals with members that lack the rule or run an earlier release.
+//!
 //! A member that has an immutability rule for a tag does not merge a change that moves or deletes the tag. Instead, the
 //! member writes a newer change that sets the tag back (a *restoration*). Members that lack the rule or run an earlier
 //! release merge the restoration like any other change. [`decision`] says which of two changes wins, [`conflicts`]
@@ -12,6 +15,7 @@
 pub(crate) mod conflicts;
 mod decision;
 mod rule_ages;
+pub(crate) mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -42,6 +46,10 @@ pub struct Attestation {
     /// The image that last lost a conflict over the tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<Digest>,
+    /// Whether the sender took the push itself, and had the rule at that time. Any other push may have had no votes.
+    /// Earlier releases do not send this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_under_rule: bool,
 }
 
 /// A change that another member has sent.
@@ -51,6 +59,13 @@ pub struct ReceivedChange {
     pub change: NameChange,
     /// The sender's attestation; `None` unless this node trusts the sender's tags.
     pub attestation: Option<Attestation>,
+}
+
+impl ReceivedChange {
+    /// See [`Attestation::is_under_rule`].
+    fn is_under_rule(&self) -> bool {
+        self.attestation.as_ref().is_some_and(|attested| attested.is_under_rule)
+    }
 }
 
 impl Deref for ReceivedChange {
@@ -167,8 +182,11 @@ impl TagGuard {
             tags: BTreeMap::new(),
             plan: Plan::default(),
         };
-        // Tags come first, because they decide which manifests must stay.
-        for change in received {
+        // Tags come first, because they decide which manifests must stay. A push that may have had no votes comes after
+        // the others, so that it does not take a tag that is still free here.
+        let mut ordered = Vec::from_iter(received);
+        ordered.sort_by_key(|change| change.target.is_some() && !change.is_under_rule());
+        for change in ordered {
             if let Reference::Tag(tag) = &change.name {
                 planner.add_tag(tag, change)?;
             }
@@ -190,12 +208,17 @@ impl TagGuard {
         }
         let conflict =
             TagConflict::find(&self.registry.views.stored.view().ok()?, &change.repository, tag).ok()?;
-        Some(match conflict.filter(|conflict| change.target.as_ref() == Some(&conflict.kept)) {
-            Some(mut conflict) => {
-                Attestation { pushed_ms: conflict.pushed_ms, rejected: conflict.rejected.pop() }
-            }
-            None => Attestation { pushed_ms: change.stamp.time_ms, rejected: None },
-        })
+        let (pushed_ms, rejected) =
+            match conflict.filter(|conflict| change.target.as_ref() == Some(&conflict.kept)) {
+                Some(mut conflict) => (conflict.pushed_ms, conflict.rejected.pop()),
+                None => (change.stamp.time_ms, None),
+            };
+        // The lock is taken while a new rule is stored.
+        let since_ms =
+            self.rules.try_lock().map_or(u64::MAX, |rules| rules.since_ms(&change.repository, tag));
+        // Only the changes of other members are stored with a signature.
+        let is_under_rule = change.signature.is_none() && pushed_ms >= since_ms;
+        Some(Attestation { pushed_ms, rejected, is_under_rule })
     }
 
     /// The repositories in which tags were restored since the last call.
@@ -352,6 +375,10 @@ fn read_row(view: &View, key: &str) -> Result<Option<String>, Error> {
     Ok(view.row(key)?)
 }
 
+fn encode<T: Serialize>(value: &T) -> String {
+    serde_json::to_string(&Versioned { version: 1, value }).expect("rows always serialise")
+}
+
 /// Parses a row; `None` if it is invalid or from a later release.
 fn decode<T: serde::de::DeserializeOwned>(text: &str) -> Option<T> {
     serde_json::from_str::<Versioned<T>>(text).ok().filter(|row| row.version == 1).map(|row| row.value)
@@ -361,8 +388,7 @@ fn decode<T: serde::de::DeserializeOwned>(text: &str) -> Option<T> {
 /// of the row.
 async fn write_row(registry: &Registry, key: String, value: &(impl Serialize + Sync)) -> Result<(), Error> {
     let before = read_row(&registry.local.view()?, &key)?;
-    let after = serde_json::to_string(&Versioned { version: 1, value }).expect("rows always serialise");
-    let changes = vec![AccountChange { key, before, after: Some(after) }];
+    let changes = vec![AccountChange { key, before, after: Some(encode(value)) }];
     registry.local.submit(Command::ChangeAccounts { changes }).await??;
     Ok(())
 }

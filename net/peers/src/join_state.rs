@@ -34,6 +34,8 @@ pub struct JoinRecord {
     pub left_ms: u64,
     /// The ids of the members that the node knew in its previous swarm.
     pub former_members: BTreeSet<String>,
+    /// When the node last saw one of them. Earlier releases did not record it.
+    pub parted_ms: Option<u64>,
     /// The fingerprint of the join token in the configuration, if the node has left the token's swarm and so ignores
     /// the token.
     pub ignored_token: Option<String>,

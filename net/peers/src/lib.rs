@@ -32,6 +32,7 @@ pub use locator::positions::Positions;
 pub use locator::provider_records::announce_provider_records;
 pub use locator::{LocalReplicas, Locator, ReplicaRole};
 pub use message::{Request, Response};
+pub use peers::absentees::Absentees;
 pub use peers::changes::ChangesQuery;
 pub use peers::clocks::Clocks;
 pub use peers::dangling::DanglingTags;

@@ -2,6 +2,7 @@
 //!
 //! A *storage member* keeps replicas, and a *cache* does not. A *guest* pulls through a swarm without being a member.
 
+pub(crate) mod absentees;
 mod brought;
 pub(crate) mod changes;
 pub(crate) mod clocks;
@@ -34,6 +35,7 @@ use crate::peers::guest::Guest;
 use crate::settings::Role;
 use crate::sharing::Sharing;
 
+pub(crate) use self::absentees::Absentees;
 pub(crate) use self::changes::{ChangesQuery, MemberChanges};
 pub(crate) use self::clocks::Clocks;
 pub(crate) use self::dangling::DanglingTags;
@@ -79,6 +81,7 @@ pub struct Peers {
     /// runs beside this node.
     pub engines: Vec<Arc<dyn Source>>,
     pub departures: Departures,
+    pub absentees: Absentees,
     pub clocks: Clocks,
     /// The state for correcting timestamps that lie in the future.
     pub stamps: Stamps,

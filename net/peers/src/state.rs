@@ -211,7 +211,7 @@ impl State {
     /// secrets.
     pub async fn forget(&self) -> io::Result<()> {
         self.expire_former().await?;
-        for name in ["token", "members", "former", "departed", "spread", "builds"] {
+        for name in ["token", "members", "former", "departed", "absent", "spread", "builds"] {
             self.remove(name).await?;
         }
         Ok(())

@@ -124,7 +124,8 @@ impl Hint {
         Self { id: node.to_string(), addresses, uses_relay, zone }
     }
 
-    pub(crate) fn contact(self) -> Option<Contact> {
+    /// `None` if the id is invalid.
+    pub fn contact(self) -> Option<Contact> {
         let Self { id, addresses, uses_relay, zone } = self;
         Some(Contact { node: id.parse().ok()?, addresses, uses_relay, zone })
     }
@@ -306,6 +307,9 @@ pub struct HeartbeatReply {
     pub is_clone: bool,
     /// When members left, by id; empty if both nodes have the same checksum of departures.
     pub departed: BTreeMap<String, u64>,
+    /// Some of the members that are away, by id. Earlier releases send none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub absentees: BTreeMap<String, Absentee>,
     /// What the responding node says about itself.
     #[serde(default, rename = "standing")]
     pub status: NodeStatus,
@@ -318,6 +322,14 @@ pub struct HeartbeatReply {
     /// The responding node's clock, in milliseconds since 1970. Earlier releases do not send it.
     #[serde(default)]
     pub now_ms: Option<u64>,
+}
+
+/// What a member tells of another that is away.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Absentee {
+    pub(crate) name: String,
+    /// When it was still a member, in milliseconds since 1970. Only a departure from then on removes it.
+    pub(crate) member_ms: u64,
 }
 
 /// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.

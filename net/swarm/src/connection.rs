@@ -19,8 +19,8 @@ use dockless_accounts::SharedAccounts;
 use dockless_exchange::Pieces;
 use dockless_meta::{Member as Identity, NodeId};
 use dockless_peers::{
-    Clocks, DanglingTags, Departures, ExpiringStream, Guest, ListGaps, Liveness, Locator, MemberClient,
-    NodeStatuses, Peers, Received, Redials, Role, Sent, Settings, Sharing, Stamps, State,
+    Absentees, Clocks, DanglingTags, Departures, ExpiringStream, Guest, ListGaps, Liveness, Locator,
+    MemberClient, NodeStatuses, Peers, Received, Redials, Role, Sent, Settings, Sharing, Stamps, State,
     announce_provider_records,
 };
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
@@ -40,6 +40,7 @@ use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
 use crate::jobs::JobOffers;
 use crate::joining::Joining;
 use crate::leftovers::Leftovers;
+use crate::majority::{Majority, OpenAttempts};
 use crate::names::NameResolver;
 use crate::replication::state::ReplicaState;
 use crate::replication::{Replication, ReplicationParts};
@@ -48,7 +49,7 @@ use crate::rotation::{SecretWatch, StoredGeneration};
 use crate::safety::Safety;
 use crate::safety::share::Newcomers;
 use crate::uploads::{self, Uploads};
-use crate::{Token, rotation as secrets};
+use crate::{Token, rotation as secrets, tombstones};
 
 /// How long to wait for the port to become free after leaving a swarm. The port stays in use until the task that owns
 /// it is next scheduled.
@@ -63,12 +64,6 @@ const NEW_MEMBER_SAVED_WITHIN: Duration = Duration::from_millis(100);
 
 /// How often the list of members is saved.
 const REMEMBER_EVERY: Duration = Duration::from_secs(30);
-
-/// How long deletions are kept: a node that was away for less time learns of them when it returns.
-const DELETIONS_KEPT: Duration = Duration::from_secs(90 * 24 * 3600);
-
-/// How often expired deletions are removed. Each search reads all names.
-const FORGET_EVERY: Duration = Duration::from_secs(6 * 3600);
 
 /// How a node enters its swarm.
 #[derive(PartialEq, Eq)]
@@ -90,6 +85,7 @@ pub(crate) struct Running {
     pub(crate) jobs: Arc<JobOffers>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
+    pub(crate) majority: Arc<Majority>,
     /// Removes the copies that release 0.3.0 left under short names, such as `you/app` for `docker.io/you/app`.
     pub(crate) leftovers: Arc<Leftovers>,
     pub(crate) replication: Arc<Replication>,
@@ -102,9 +98,10 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Saves the list of members, and the list of those that have left.
+    /// Saves the list of members, and the lists of those that have left or are away.
     pub(crate) async fn save_members(&self, state: &State) -> io::Result<()> {
         state.save("departed", &self.peers.departures.departed()).await?;
+        self.peers.absentees.save(state).await?;
         state.keep_members(&self.peers.discovery.members()).await
     }
 }
@@ -124,6 +121,7 @@ pub(crate) struct Connection {
     offered: Counter,
     lookups: LookupCounters,
     pub(crate) uploads: Arc<Uploads>,
+    attempts: OpenAttempts,
     /// Receives the connections of other members.
     connections: mpsc::Sender<IncomingStream>,
     /// Receives the connections of guests.
@@ -197,6 +195,7 @@ impl Connection {
             lookups,
             connections,
             uploads: Arc::default(),
+            attempts: OpenAttempts::default(),
             guests: OnceLock::new(),
             guest: OnceLock::new(),
             links: OnceLock::new(),
@@ -329,6 +328,7 @@ impl Connection {
             registry,
             engines,
             departures: Departures::new(self.state.load("departed").await),
+            absentees: Absentees::new(self.state.load("absent").await),
             clocks: Clocks::default(),
             stamps: Stamps::default(),
             join: self.joining.join.clone(),
@@ -423,7 +423,8 @@ impl Connection {
         peers.spawn("claims", locator.clone().keep_claims());
         peers.spawn("directory", locator.clone().keep_directory());
         peers.spawn("missed changes", names.clone().keep_names_current());
-        peers.spawn("old deletions", forget_old_deletions(peers.clone()));
+        peers.spawn("old deletions", tombstones::keep_removing(peers.clone()));
+        let majority = Majority::new(peers.clone(), self.attempts.clone());
         peers.spawn("provider records", announce_provider_records(peers.clone()));
         let heartbeats = Arc::new(Heartbeats::new(peers.clone(), self.accounts.clone()));
         let safety = Arc::new(Safety {
@@ -440,6 +441,7 @@ impl Connection {
             peers.spawn("timestamps in the future", peers.clone().keep_correcting_stamps());
             peers.spawn("brought repositories", names.clone().compare_brought());
             peers.spawn("copies under short names", leftovers.clone().keep_dropping());
+            peers.spawn("votes of ended attempts", majority.clone().keep_releasing());
         }
         let jobs = JobOffers::start(peers.clone());
         let builds = Builds::load(peers.clone(), locator.clone(), self.state.clone()).await;
@@ -452,6 +454,7 @@ impl Connection {
             jobs,
             locator,
             names,
+            majority,
             leftovers,
             replication,
             pieces,
@@ -622,6 +625,9 @@ async fn keep_saving_members(running: Arc<Running>, state: State) {
                 Err(error) => tracing::warn!(%error, "saving the list of members failed; retrying"),
             }
         }
+        if let Err(error) = running.peers.absentees.save(&state).await {
+            tracing::warn!(%error, "saving the list of absent members failed; retrying");
+        }
         running.pieces.clear().await;
         // A change or the time limit both start the next round.
         let _ = timeout(&*running.peers.runtime.clock, REMEMBER_EVERY, changes.changed()).await;
@@ -650,17 +656,6 @@ async fn let_members_settle(peers: &Peers, saved: &BTreeSet<NodeId>) {
         if !unsaved.is_empty() {
             return;
         }
-    }
-}
-
-async fn forget_old_deletions(peers: Arc<Peers>) {
-    let clock = &peers.runtime.clock;
-    loop {
-        let before_ms = clock.unix_ms().saturating_sub(DELETIONS_KEPT.as_millis() as u64);
-        if let Err(error) = peers.registry.forget_deletions(before_ms).await {
-            tracing::debug!(%error, "removing expired tombstones failed; retrying later");
-        }
-        clock.sleep(FORGET_EVERY).await;
     }
 }
 

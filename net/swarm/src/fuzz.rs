@@ -43,6 +43,10 @@ fn message(bytes: &[u8]) {
     round_trip::<crate::builds::choice::BuildAnswer>(bytes);
     round_trip::<Vec<HandedClaim>>(bytes);
     round_trip::<Summary>(bytes);
+    round_trip::<crate::majority::VoteRequest>(bytes);
+    round_trip::<crate::majority::VoteResponse>(bytes);
+    round_trip::<crate::majority::Ended>(bytes);
+    round_trip::<crate::tombstones::Roll>(bytes);
     round_trip::<Rotation>(bytes);
     round_trip::<crate::rotation::Note>(bytes);
 }

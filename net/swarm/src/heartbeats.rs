@@ -1,5 +1,5 @@
-//! Heartbeats between members. They spread the news of members that have left, compare the shared accounts, and reveal
-//! machines that were cloned with their key.
+//! Heartbeats between members. They spread the news of members that have left or are away, compare the shared
+//! accounts, and reveal machines that were cloned with their key.
 //!
 //! An *instance* is one process of a node, identified by a random number that the node chooses at each start. To detect
 //! clones, the receiver numbers the heartbeats that arrive with one key, and each sender echoes the last number that it
@@ -133,6 +133,7 @@ impl Heartbeats {
             sequence: witness.sequence,
             is_clone,
             departed,
+            absentees: self.peers.absentees_to_tell(witness.sequence),
             status,
             rows_differ: differ == Some(true),
             instance: Some(self.peers.discovery.instance()),
@@ -242,6 +243,7 @@ impl Heartbeats {
         self.peers.heard(&node);
         self.echoes.insert(member.instance, reply.sequence);
         statuses.note(member, reply.status);
+        self.peers.merge_absentees(&reply.absentees);
         if let Some(now_ms) = reply.now_ms {
             self.peers.note_clock(node, UnixTime::from_ms(now_ms));
         }

@@ -78,7 +78,8 @@ impl Joining {
                 self.note_former_members(remembered);
             }
             JoinPreparation { registry, is_return }.run().await?;
-            let JoinRecord { left_ms, former_members, ignored_token, .. } = self.join.record().clone();
+            let JoinRecord { left_ms, former_members, parted_ms, ignored_token, .. } =
+                self.join.record().clone();
             // Keep ignoring the configured token of a swarm that the node has left, unless the node is now rejoining
             // that very swarm.
             let ignored_token = ignored_token.filter(|ignored| *ignored != secret);
@@ -90,6 +91,7 @@ impl Joining {
                 is_return,
                 left_ms,
                 former_members,
+                parted_ms,
                 ignored_token,
                 is_filling: is_joiner,
                 uncompared: if is_joiner && has_images { Uncompared::All } else { Uncompared::Nothing },
@@ -141,6 +143,7 @@ impl Joining {
         if !members.is_empty() {
             let mut record = self.join.record();
             record.left_ms = self.runtime.clock.unix_ms();
+            record.parted_ms = members.iter().map(|member| member.seen_ms).max();
             record.former_members = members.iter().map(|member| member.node.to_string()).collect();
         }
     }

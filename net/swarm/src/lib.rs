@@ -20,6 +20,7 @@
 //! | `downloader`, `builds` | content from other members, and the newest image for a tag in their container engines |
 //! | `replication` | replicas on other members and on this node |
 //! | `leftovers` | copies that release 0.3.0 wrongly stored under short repository names |
+//! | `majority`, `tombstones` | the votes for new immutable tags, and when the records of deletions may go |
 //! | `names` | current tags and manifests, and whether content is absent |
 //! | `heartbeats`, `rotation` | which members are alive, and which swarm secret is valid |
 
@@ -33,6 +34,7 @@ mod heartbeats;
 mod jobs;
 mod joining;
 mod leftovers;
+mod majority;
 mod merge;
 mod names;
 mod protocol1;
@@ -43,6 +45,7 @@ mod rotator;
 mod safety;
 mod source;
 mod swarm;
+mod tombstones;
 mod uploads;
 
 pub use error::{HandOverError, MergeError, SwarmError};

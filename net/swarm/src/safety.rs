@@ -184,7 +184,7 @@ impl Safety {
                 !self.peers.discovery.select(|new| is_successor(new).then_some(())).is_empty();
             if has_successor && self.peers.registry.retention().note_lost_uses().await.is_ok() {
                 tracing::info!(member = %label(old), "a new member has the name and address of a lost one, which is forgotten");
-                self.peers.note_departure(old.node);
+                self.peers.note_replacement(old);
             }
         }
     }

@@ -236,6 +236,7 @@ impl Swarm {
         running.peers.registry.set_member(None).await?;
         // Remove the member list again, because a background task may have saved it before it stopped. The node would
         // otherwise list these members in its next swarm.
+        self.connection.state.remove("absent").await?;
         Ok(self.connection.state.remove("members").await?)
     }
 
@@ -245,7 +246,10 @@ impl Swarm {
     /// [`SwarmError`], if `name` is not the name or id of exactly one member, or if that member still answers.
     pub async fn forget(&self, name: &str) -> Result<NodeId, SwarmError> {
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
-        let node = find_member(&running.peers.discovery.members(), name)?.node;
+        let node = match find_member(&running.peers.discovery.members(), name) {
+            Err(SwarmError::NoSuchMember(_)) => find_member(&running.peers.unlisted_absentees(), name)?.node,
+            listed => listed?.node,
+        };
         // Send the member a heartbeat, and refuse to remove the member if it answers.
         if !running.heartbeats.call([node].into()).await.is_empty() {
             return Err(SwarmError::Connected(name.to_owned()));

@@ -119,6 +119,12 @@ impl Member {
         }
     }
 
+    /// A member of which only the id and the name are known.
+    #[must_use]
+    pub fn named(node: NodeId, name: &str) -> Self {
+        Self { name: plain(name), ..Self::new(node) }
+    }
+
     /// A member that this node knows only from another member's answer.
     pub(crate) fn introduced(contact: &Contact) -> Self {
         let addresses = contact.addresses.iter().copied().take(ADDRESSES_MAX).collect();

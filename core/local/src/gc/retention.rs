@@ -43,8 +43,8 @@ const AT_ONCE: usize = 64;
 
 /// The maximum time by which a swarm member backdates the removal of a tag.
 ///
-/// Backdating lets a push on an unreachable member win against the removal. It is limited because deletions are
-/// forgotten 90 days after their date.
+/// Backdating lets a push on an unreachable member win against the removal. It is limited because a tombstone
+/// may be removed 90 days after its date.
 const BACKDATED_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The result of pruning a repository.

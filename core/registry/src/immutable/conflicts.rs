@@ -1,8 +1,8 @@
 //! Records and lists conflicts: attempts by other members to move or delete an immutable tag.
 //!
 //! Members are the nodes of a swarm, which exchange their changes of tags. A member that lacks the immutability rule
-//! can delete such a tag, and two members can push different images to it. The tag is then *restored* to its first
-//! image. Each conflict is a row in the ledger (the node's metadata store).
+//! can delete such a tag, or push another image to it. The tag is then *restored* to its first image. Each conflict is
+//! a row in the ledger (the node's metadata store).
 
 use dockless_local::Error;
 use dockless_meta::View;

@@ -1,10 +1,10 @@
 //! Decides between two changes of an immutable tag: the change that this node knows, and one that another member (node)
 //! of the swarm has sent. Does no I/O.
 //!
-//! The earliest push keeps the tag. A *restoration* is a change that sets the tag back to that push. A *stamp* (a time
-//! and a node id) orders changes; the time 0 means unknown. A sender that has the immutability rule adds an
-//! *attestation*, which states the time of the original push. Storage members keep replicas and resolve conflicts;
-//! caches follow them.
+//! The earliest push under the rule keeps the tag. A *restoration* is a change that sets the tag back to that push. A
+//! *stamp* (a time and a node id) orders changes; the time 0 means unknown. A sender that has the immutability rule
+//! adds an *attestation*, which states the time of the original push. Storage members keep replicas and resolve
+//! conflicts; caches follow them.
 //!
 //! All members reach the same result, for three reasons. Pushes are ordered by time and then by digest. A restoration
 //! carries the time of the original push. And no member restores a push if it knows an earlier push.
@@ -86,6 +86,12 @@ pub(super) fn decide(known: Option<&TagState>, received: &ReceivedChange, node: 
     if is_same_image {
         return Decision::Ignore;
     }
+    // This node took its push without the rule, and so without votes. A later one that has had them keeps the tag.
+    let is_own_without_votes = known.stamp.node == node.id && known.pushed_ms < node.rule_since_ms;
+    let has_votes = received.target.is_some() && received.is_under_rule() && restoration.is_none();
+    if is_newer && is_own_without_votes && has_votes {
+        return Decision::Merge;
+    }
     // A cache may have been away while the rule was lifted, so it leaves the decision to the storage members. It
     // follows only an attested change, unless the time of its own change is unknown.
     if node.is_cache {
@@ -96,8 +102,9 @@ pub(super) fn decide(known: Option<&TagState>, received: &ReceivedChange, node: 
     // A storage member keeps the earlier push.
     let pushed_ms = restoration.map_or(time_ms, |(attested, _)| attested.pushed_ms);
     // A push from before the rule cannot win, because the push may have been replaced legitimately while its member was
-    // away. `max(1)` also excludes a push whose time is unknown.
-    let competes = restoration.is_some() || pushed_ms >= node.rule_since_ms.max(1);
+    // away. Nor can one that may have had no votes. `max(1)` also excludes a push whose time is unknown.
+    let competes =
+        restoration.is_some() || (received.is_under_rule() && pushed_ms >= node.rule_since_ms.max(1));
     match &received.target {
         // The received push is earlier, so it wins. It needs a restoration if its stamp is not the newest.
         Some(rival) if competes && (pushed_ms, rival) < (known.pushed_ms, current) => Decision::Conflict {
@@ -174,7 +181,8 @@ mod tests {
             last_target: None,
         };
         let attests = from.rule_since_ms.is_some() && !from.is_cache;
-        let attestation = attests.then_some(Attestation { pushed_ms, rejected: None });
+        let is_under_rule = stamp.node == NodeId([from.id; 32]) && Some(pushed_ms) >= from.rule_since_ms;
+        let attestation = attests.then_some(Attestation { pushed_ms, rejected: None, is_under_rule });
         let own = NodeId([to.id; 32]);
         let taken = TagState { target, stamp, pushed_ms: stamp.time_ms };
         let decision = match to.rule_since_ms {
@@ -236,6 +244,9 @@ mod tests {
     #[test]
     fn a_member_that_gets_the_rule_after_its_push_loses() {
         assert_converge(&[node(1, Some(10), 1, 5), node(2, Some(40), 2, 30)], 1);
+        for rule_since_ms in [None, Some(25), Some(40)] {
+            assert_converge(&[node(1, Some(10), 1, 30), node(2, rule_since_ms, 2, 20)], 1);
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
 use super::InternalRegistry;
+use crate::reservation::Reservation;
 
 impl InternalRegistry {
     /// Stores a manifest as if it had been pushed at `pushed_ms`, and sets `tag` if one is given.
@@ -36,6 +37,7 @@ impl InternalRegistry {
             self.views.reader.note_use(repository, &Reference::Digest(digest.clone()), &digest).await;
             let used: Vec<Digest> = facts.references.iter().map(|used| used.digest.clone()).collect();
             let size = bytes.len() as u64;
+            let reservation = Reservation::of(local, &self.fetcher, repository, &tags, &digest).await?;
             let record = ManifestRecord { digest: digest.clone(), media_type, bytes, facts };
             let put = PutManifest {
                 immutable_tags: tags.iter().all(|tag| local.settings().is_immutable(repository, tag)),
@@ -43,9 +45,14 @@ impl InternalRegistry {
                 tags,
                 ..PutManifest::of(repository.clone(), record)
             };
-            let _changing = local.lock_repository(repository).await;
-            // Use a time of at least 1, because nodes that exchange changes treat the time 0 as unknown.
-            local.ledger.submit_at(Command::PutManifest(put), Some(pushed_ms.max(1))).await?.outcome?;
+            let writer = local.clone();
+            let write = async move {
+                let _changing = writer.lock_repository(&put.repository).await;
+                // Use a time of at least 1, because nodes that exchange changes treat the time 0 as unknown.
+                writer.ledger.submit_at(Command::PutManifest(put), Some(pushed_ms.max(1))).await?.outcome?;
+                Ok(())
+            };
+            reservation.commit(local, write).await?;
             self.pusher.quotas.added(repository, size);
             // Tell garbage collection that the manifest now references this content.
             self.pusher.gc.wanted.used(repository, &used, &digest);

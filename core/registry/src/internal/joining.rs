@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dockless_local::{Error, scan};
-use dockless_meta::{ImageParts, LedgerError, NameChange, NewStamp, Restamp, View};
+use dockless_meta::{
+    AccountChange, Command, ImageParts, LedgerError, NameChange, NewStamp, Restamp, RowKind, View,
+};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
@@ -41,12 +43,24 @@ impl JoinPreparation<'_> {
     pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.registry.set_member(None).await?;
+            self.forget_votes().await?;
             let runtime = &self.registry.local.runtime;
             let registry = self.registry.clone();
             let is_return = self.is_return;
             let names = runtime.blocking("stamps of the tags", move || plan(&registry, is_return)).await??;
             self.registry.restamp(names).await
         })
+    }
+
+    /// Removes this node's votes for immutable tags. In another swarm, nobody could say that their pushes have ended.
+    async fn forget_votes(&self) -> Result<(), Error> {
+        let local = &self.registry.local;
+        let rows = local.view()?.rows_below(RowKind::TagVote.prefix())?;
+        for (key, text) in rows {
+            let changes = vec![AccountChange { key, before: Some(text), after: None }];
+            local.submit(Command::ChangeAccounts { changes }).await??;
+        }
+        Ok(())
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) struct Rivals {
 
 impl Peers {
     /// Before `changes` are merged, gives each brought name a stamp just after the swarm's deletion of that name.
-    /// Returns the tags on which this node and the swarm disagree.
+    /// Immutable tags of the swarm replace brought ones. Returns the tags on which this node and the swarm disagree.
     pub(super) async fn protect_brought(
         &self,
         repository: &RepositoryName,
@@ -30,6 +30,7 @@ impl Peers {
         let joined_ms = self.join.record().joined_ms;
         let mut rivals = Vec::new();
         let mut restamps = Vec::new();
+        let mut immutable = Vec::new();
         // Once a member has been asked about the repository, only changes from before the join are examined.
         for change in changes.iter().filter(|change| !was_asked || change.stamp.time_ms < joined_ms) {
             let own_change = view.change(repository, &change.name)?;
@@ -48,6 +49,14 @@ impl Peers {
                 let to = NewStamp::Brought(change.stamp.time_ms + 1);
                 restamps.push(Restamp { repository, name, from_ms: own_ms, to });
             }
+            // An immutable tag of the swarm keeps its image, whichever was pushed first.
+            let own_image = own_change.as_ref().and_then(|own_change| own_change.target.as_ref());
+            if change.attestation.is_some() && change.target.is_some() && change.target.as_ref() != own_image
+            {
+                let (repository, name) = (repository.clone(), change.name.clone());
+                restamps.push(Restamp { repository, name, from_ms: own_ms, to: NewStamp::Forgotten });
+                immutable.push(change.change.clone());
+            }
             if let Reference::Tag(tag) = &change.name
                 && let Some(own_image) = own_change.and_then(|own_change| own_change.target)
                 && change.target.as_ref() != Some(&own_image)
@@ -61,6 +70,8 @@ impl Peers {
             std::cmp::Reverse(if let NewStamp::Brought(time_ms) = restamp.to { time_ms } else { 0 })
         });
         self.restamp(restamps).await?;
+        // Bypass this node's own rules, which would defend the brought image.
+        self.registry.merge_changes(immutable).await?;
         Ok(rivals)
     }
 
@@ -78,15 +89,20 @@ impl Peers {
     /// Whether a deletion was meant for this node's name after all.
     ///
     /// That is the case if the deletion's stamp directly follows the name's stamp, or if the deletion's author was in
-    /// the same swarm as this node while the name existed. The secret of that swarm may have changed since.
+    /// the same swarm as this node while the name existed. The secret of that swarm may have changed since. Any other
+    /// author counts too, if this node was away at that time and is now back among its former members.
     fn was_meant_for_brought(&self, deletion: &NameChange, own_ms: Option<u64>) -> bool {
+        let connected = self.discovery.select(|member| member.connected.then(|| member.node.to_string()));
         let record = self.join.record();
         let follows_directly = own_ms.is_some_and(|own_ms| own_ms + 1 == deletion.stamp.time_ms);
         if follows_directly {
             return true;
         }
         let existed_before_leaving = own_ms < Some(record.left_ms);
-        existed_before_leaving && record.former_members.contains(&deletion.stamp.node.to_string())
+        let was_missed = record.parted_ms.is_some_and(|parted_ms| parted_ms < deletion.stamp.time_ms)
+            && connected.iter().any(|id| record.former_members.contains(id));
+        existed_before_leaving
+            && (was_missed || record.former_members.contains(&deletion.stamp.node.to_string()))
     }
 
     /// After the merge, records for each disputed tag whether this node's image or the swarm's image has won.

@@ -46,6 +46,10 @@ impl Departures {
         self.departed.lock().contains_key(&node.to_string())
     }
 
+    pub(super) fn left_ms(&self, id: &str) -> Option<u64> {
+        self.departed.lock().get(id).copied()
+    }
+
     /// A checksum that is equal on members that know the same departures.
     pub fn checksum(&self) -> u64 {
         self.departed.lock().values().fold(0, |sum, left_ms| sum.wrapping_add(*left_ms))
@@ -119,8 +123,16 @@ impl Peers {
 
     /// Records that a member has left. The member disappears from the list of members once it is disconnected.
     pub fn note_departure(&self, node: NodeId) {
-        self.departures.add(node, self.runtime.clock.unix_ms().max(self.member(&node).session_ms));
+        let member_ms = self.member(&node).session_ms.max(self.absentees.member_ms(&node));
+        self.departures.add(node, self.runtime.clock.unix_ms().max(member_ms));
         self.forget_departed();
+    }
+
+    /// Whether another member has left or was forgotten, and has not returned.
+    pub fn has_departed(&self, node: &NodeId) -> bool {
+        *node != self.discovery.id()
+            && self.discovery.member(node).is_none()
+            && self.departures.has_left(node)
     }
 
     /// Records the departures that another member knows.

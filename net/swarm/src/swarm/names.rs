@@ -89,6 +89,23 @@ impl Names for Swarm {
         running.names.before_change(repository, names).await.map(AnnouncedChange::new)
     }
 
+    async fn reserve(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        image: &Digest,
+    ) -> Result<AnnouncedChange, NamesError> {
+        match self.connection.running() {
+            Some(running)
+                if running.peers.sharing.is_shared(repository) && !self.connection.settings.is_agent =>
+            {
+                running.majority.reserve(repository, tag, image).await.map(AnnouncedChange::new)
+            }
+            None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
+            _ => Ok(AnnouncedChange::default()),
+        }
+    }
+
     async fn pushed(&self, repository: &RepositoryName) -> Result<Copies, NamesError> {
         // Outlast a reconnection, because not every client repeats a push that is refused.
         for _ in 0..RECONNECTION_POLLS {

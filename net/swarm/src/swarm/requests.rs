@@ -13,9 +13,9 @@ use http::{Method, StatusCode};
 
 use super::Swarm;
 use crate::connection::Running;
-use crate::protocol1;
 use crate::replication::Differences;
 use crate::rotation::{ROTATION_DELAY, is_overdue};
+use crate::{protocol1, tombstones};
 
 impl Swarm {
     /// Handles a request of another member.
@@ -55,7 +55,16 @@ impl Swarm {
             if running.peers.sharing.has_accounts()
                 && matches!(
                     request.path.as_str(),
-                    "changes" | "deletions" | "linked" | "links" | "manifests" | "replicas" | "summary"
+                    "changes"
+                        | "deletions"
+                        | "linked"
+                        | "links"
+                        | "manifests"
+                        | "replicas"
+                        | "summary"
+                        | "attempt"
+                        | "tombstones"
+                        | "vote"
                 )
                 && member.as_ref().is_none_or(|member| member.protocol == 0)
             {
@@ -160,6 +169,16 @@ impl Running {
             "links" if is_read => self.names.on_links_request(member, request).await,
             "deletions" if is_post => {
                 self.names.on_deletions(node, &readable.ok_or(Error::NameUnknown)?, &request.body).await
+            }
+            "roll" if is_read => Ok(tombstones::on_roll_request(&self.peers)),
+            "tombstones" if is_post => {
+                let sender = self.peers.member(node);
+                Ok(Box::pin(tombstones::on_tombstones(&self.peers, &sender, readable.as_ref(), request))
+                    .await)
+            }
+            "vote" | "attempt" => {
+                let repository = readable.ok_or(Error::NameUnknown)?;
+                Ok(Box::pin(self.majority.answer(&self.peers.member(node), &repository, request)).await)
             }
             "engine-tags" if is_read => match readable {
                 Some(repository) => self.engine_tags(&repository).await,
