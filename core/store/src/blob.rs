@@ -68,6 +68,11 @@ pub trait BlobRead: Send + Sync {
         true
     }
 
+    /// The reader for [`Blob::verified_anew`]; `None` if this one relies on no earlier verification.
+    fn verifying_anew(&self) -> Option<Arc<dyn BlobRead>> {
+        None
+    }
+
     /// As [`Blob::signed_url`].
     async fn signed_url(&self) -> Option<String> {
         None
@@ -149,6 +154,13 @@ impl Blob {
     #[must_use]
     pub fn verifies_ranges(&self) -> bool {
         self.reader.verifies_ranges()
+    }
+
+    /// The same blob, for a client that cannot check the digest. A file that was verified earlier is not trusted,
+    /// because a bit can flip without a change of its metadata: each piece is hashed when it is read.
+    #[must_use]
+    pub fn verified_anew(self) -> Self {
+        Self { size: self.size, reader: self.reader.verifying_anew().unwrap_or(self.reader) }
     }
 
     /// A short-lived URL from which anybody can download the blob, unverified. `None` unless the store redirects

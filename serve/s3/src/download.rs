@@ -1,10 +1,14 @@
 //! Reading objects: whole, in ranges, or only their headers.
+//!
+//! An S3 client has no checksum for a range, so no response completes unless its bytes were verified for it.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use dockless_registry::{Action, Blob, ClientInfo, Error, Registry};
-use dockless_store::READ_BYTES_MAX;
+use dockless_oci::Digest;
+use dockless_oci::digest::Hasher;
+use dockless_registry::{Action, Blob, BlobBody, ClientInfo, Error, Registry};
+use dockless_store::{READ_BYTES_MAX, StoreError};
 use futures_util::stream;
 use http::{HeaderName, HeaderValue, StatusCode};
 use http_body_util::StreamBody;
@@ -153,15 +157,17 @@ impl Objects {
         let mut response = S3Response::new(output);
         response.status = wanted.status();
         response.headers.extend(expires(&record, input.response_expires.as_ref()));
+        let mut opened = VecDeque::new();
         if spans.len() <= OPENED_AT_ONCE {
-            let mut ranges = Vec::with_capacity(spans.len());
-            for Span { piece, first, end } in spans {
-                let blob = open(&self.store.registry, &place, &piece).await.map_err(of_registry)?;
-                ranges.push((blob, first, end));
+            for span in &spans {
+                opened.push_back(open(&self.store.registry, &place, &span.piece).await.map_err(of_registry)?);
             }
-            response.extensions.insert(BlobRanges(ranges));
+        }
+        if opened.len() == spans.len() && opened.iter().all(Blob::verifies_ranges) {
+            let ranges = opened.into_iter().zip(spans).map(|(blob, span)| (blob, span.first, span.end));
+            response.extensions.insert(BlobRanges(ranges.collect()));
         } else {
-            response.output.body = Some(read(self.store.registry.clone(), place.clone(), spans));
+            response.output.body = Some(read(self.store.registry.clone(), place.clone(), spans, opened));
         }
         Ok(response)
     }
@@ -198,7 +204,8 @@ impl Objects {
         range: Option<&Range>,
     ) -> S3Result<(u64, StreamingBlob)> {
         let wanted = Wanted::new(record, range, None)?;
-        let stream = read(self.store.registry.clone(), place.clone(), wanted.spans(&record.pieces));
+        let spans = wanted.spans(&record.pieces);
+        let stream = read(self.store.registry.clone(), place.clone(), spans, VecDeque::new());
         Ok((wanted.end - wanted.first, stream))
     }
 }
@@ -210,30 +217,93 @@ fn expires(record: &ObjectRecord, asked: Option<&Timestamp>) -> Option<(HeaderNa
 
 /// Opens a blob of an object, on this node or on another one.
 async fn open(registry: &Registry, place: &Place, piece: &Piece) -> Result<Blob, Error> {
-    Ok(place.gate(registry).blob(&place.context(), &piece.digest, ClientInfo::default()).await?.0.into_blob())
+    let (content, _) =
+        place.gate(registry).blob(&place.context(), &piece.digest, ClientInfo::default()).await?;
+    // The cache in memory is filled from files whose earlier verification is trusted.
+    if let BlobBody::Cached(bytes) = &content.body
+        && Digest::of(piece.digest.algorithm(), bytes) != piece.digest
+    {
+        return Err(StoreError::Damaged(piece.digest.clone()).into());
+    }
+    Ok(content.into_blob().verified_anew())
 }
 
-/// Reads blobs one after another.
-fn read(registry: Registry, place: Place, spans: VecDeque<Span>) -> StreamingBlob {
-    let state = (registry, place, spans, None::<(Blob, u64, u64)>);
-    let stream = stream::try_unfold(state, |(registry, place, mut spans, mut current)| async move {
-        let (blob, at, end) = match current.take() {
-            Some(current) => current,
-            None => {
-                let Some(Span { piece, first, end }) = spans.pop_front() else { return Ok(None) };
-                let blob = open(&registry, &place, &piece).await?;
-                blob.will_read(first..end);
-                (blob, first, end)
+/// Reads a span of an open blob in order.
+struct SpanReader {
+    blob: Blob,
+    span: Span,
+    /// The offset of the next read.
+    at: u64,
+    /// The hash up to `at`, if the blob cannot verify a range, as while it arrives from another node. All of it is then
+    /// read, and the last bytes of the span wait for the digest.
+    hasher: Option<Hasher>,
+}
+
+impl SpanReader {
+    fn new(blob: Blob, span: Span) -> Self {
+        if blob.verifies_ranges() {
+            blob.will_read(span.first..span.end);
+            return Self { at: span.first, hasher: None, blob, span };
+        }
+        blob.will_read(0..blob.size);
+        Self { at: 0, hasher: Some(Hasher::new(span.piece.digest.algorithm())), blob, span }
+    }
+
+    fn is_done(&self) -> bool {
+        self.at >= self.span.end
+    }
+
+    /// The next bytes of the span.
+    async fn next(&mut self) -> Result<Bytes, Error> {
+        while self.at < self.span.first {
+            self.read_towards(self.span.first).await?;
+        }
+        let bytes = self.read_towards(self.span.end).await?;
+        if self.is_done() && self.hasher.is_some() {
+            while self.at < self.blob.size {
+                self.read_towards(self.blob.size).await?;
             }
-        };
-        let most = usize::try_from(end - at).unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);
-        let bytes: Bytes = blob.read(at, most).await?;
+            let digest = &self.span.piece.digest;
+            if self.hasher.take().is_some_and(|hasher| hasher.finish() != *digest) {
+                return Err(StoreError::Damaged(digest.clone()).into());
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Reads at least one byte, and none from `end` on.
+    async fn read_towards(&mut self, end: u64) -> Result<Bytes, Error> {
+        let most = usize::try_from(end - self.at).unwrap_or(READ_BYTES_MAX).min(READ_BYTES_MAX);
+        let bytes = self.blob.read(self.at, most).await?;
         if bytes.is_empty() {
             return Err(Error::BlobUnknown);
         }
-        let at = at + bytes.len() as u64;
-        let current = (at < end).then_some((blob, at, end));
-        Ok::<_, Error>(Some((http_body::Frame::data(bytes), (registry, place, spans, current))))
+        if let Some(hasher) = &mut self.hasher {
+            hasher.update(&bytes);
+        }
+        self.at += bytes.len() as u64;
+        Ok(bytes)
+    }
+}
+
+/// Reads spans one after another. `opened` has the blobs of the first ones.
+fn read(registry: Registry, place: Place, spans: VecDeque<Span>, opened: VecDeque<Blob>) -> StreamingBlob {
+    let state = (registry, place, spans, opened, None::<SpanReader>);
+    let stream = stream::try_unfold(state, |(registry, place, mut spans, mut opened, current)| async move {
+        let mut reader = match current {
+            Some(reader) => reader,
+            None => {
+                let Some(span) = spans.pop_front() else { return Ok(None) };
+                let blob = match opened.pop_front() {
+                    Some(blob) => blob,
+                    None => open(&registry, &place, &span.piece).await?,
+                };
+                SpanReader::new(blob, span)
+            }
+        };
+        let bytes = reader.next().await?;
+        let current = (!reader.is_done()).then_some(reader);
+        Ok::<_, Error>(Some((http_body::Frame::data(bytes), (registry, place, spans, opened, current))))
     });
     s3s::Body::http_body_unsync(StreamBody::new(stream)).into()
 }
@@ -242,7 +312,45 @@ fn read(registry: Registry, place: Place, spans: VecDeque<Span>) -> StreamingBlo
 mod tests {
     use super::*;
     use crate::record::Summary;
-    use dockless_oci::Digest;
+
+    /// Bytes in memory that pass for a blob which is still arriving.
+    struct Arriving(Blob);
+
+    #[dockless_runtime::async_trait]
+    impl dockless_store::BlobRead for Arriving {
+        fn try_read(&self, _: u64, _: usize) -> Option<Result<Bytes, StoreError>> {
+            None
+        }
+
+        fn verifies_ranges(&self) -> bool {
+            false
+        }
+
+        async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
+            self.0.read(offset, max).await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_range_of_an_arriving_blob_ends_only_if_the_digest_matches() {
+        let right = Vec::from_iter((0..900_000_u32).map(|at| (at % 251) as u8));
+        let piece = Piece { digest: Digest::sha256(&right), size: right.len() as u64 };
+        let download = async |sent: &[u8]| {
+            let inner = Blob::from(Bytes::copy_from_slice(sent));
+            let blob = Blob::new(piece.size, std::sync::Arc::new(Arriving(inner)));
+            let mut reader =
+                SpanReader::new(blob, Span { piece: piece.clone(), first: 300_000, end: 600_000 });
+            let mut got = Vec::new();
+            while !reader.is_done() {
+                got.extend(reader.next().await.ok()?);
+            }
+            Some(got)
+        };
+        assert!(download(&right).await.unwrap() == right[300_000..600_000]);
+        let mut wrong = right.clone();
+        wrong[300_000] ^= 1;
+        assert!(download(&wrong).await.is_none());
+    }
 
     fn record(sizes: &[u64]) -> ObjectRecord {
         let piece = |size: &u64| Piece { digest: Digest::sha256(&size.to_le_bytes()), size: *size };

@@ -136,6 +136,20 @@ impl OpenFile {
         Self { digest, size: identity.size, file, known, verifying: Arc::default(), listed, buffers }
     }
 
+    /// The same file with nothing verified, for one reader.
+    pub(crate) fn unverified(&self) -> Self {
+        Self {
+            digest: self.digest.clone(),
+            size: self.size,
+            file: self.file.clone(),
+            // With this verdict, the first read loads the chain list, or else hashes the whole file.
+            known: Mutex::new(Known { identity: self.identity(), verdict: Verdict::Changed }),
+            verifying: Arc::default(),
+            listed: self.listed.clone(),
+            buffers: self.buffers.clone(),
+        }
+    }
+
     /// The identity of the file when it was last verified.
     pub(crate) fn identity(&self) -> Stat {
         self.known().identity

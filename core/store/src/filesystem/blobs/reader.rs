@@ -29,6 +29,8 @@ struct Inner {
     files: Arc<BlobFiles>,
     file: Arc<OpenFile>,
     hashed: Mutex<Option<HashedRead>>,
+    /// Whether this reader ignores earlier verifications. It then returns no byte before it is verified.
+    verifies_anew: bool,
 }
 
 /// The state of a blob that is hashed while it is read in order. The last bytes are returned only if the digest
@@ -40,7 +42,7 @@ struct HashedRead {
 
 impl Reader {
     pub(crate) fn new(files: Arc<BlobFiles>, file: Arc<OpenFile>) -> Self {
-        Self(Arc::new(Inner { files, file, hashed: Mutex::default() }))
+        Self(Arc::new(Inner { files, file, hashed: Mutex::default(), verifies_anew: false }))
     }
 }
 
@@ -59,7 +61,13 @@ impl BlobRead for Reader {
     }
 
     fn verifies_ranges(&self) -> bool {
-        self.0.file.size <= HASH_FIRST_BYTES_MAX || self.0.file.is_verified_at(0)
+        self.0.verifies_anew || self.0.file.size <= HASH_FIRST_BYTES_MAX || self.0.file.is_verified_at(0)
+    }
+
+    fn verifying_anew(&self) -> Option<Arc<dyn BlobRead>> {
+        let files = self.0.files.clone();
+        let file = Arc::new(self.0.file.unverified());
+        Some(Arc::new(Self(Arc::new(Inner { files, file, hashed: Mutex::default(), verifies_anew: true }))))
     }
 
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
@@ -105,6 +113,8 @@ impl Inner {
         }
         match result {
             ReadResult::Verified(bytes) => return Ok(bytes),
+            // Otherwise each such download would write the derived file.
+            ReadResult::Completed(bytes, ..) if self.verifies_anew => return Ok(bytes),
             ReadResult::Completed(bytes, identity, list) => {
                 self.files.remember(&self.file.digest, identity, Some(Arc::unwrap_or_clone(list)));
                 return Ok(bytes);

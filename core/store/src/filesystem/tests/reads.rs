@@ -89,6 +89,37 @@ fn a_flipped_bit_is_never_served_and_a_push_repairs_it() {
 }
 
 #[test]
+fn a_blob_that_is_verified_anew_shows_damage_that_left_no_trace() {
+    let bytes = content(1, 800_000);
+    let digest = Digest::sha256(&bytes);
+    for has_list in [true, false] {
+        let disk = stored(&bytes, &digest);
+        flip(&disk, &digest, 300_000);
+        // As if the bit had flipped by itself: the recorded identity is that of the damaged file.
+        let list = derived::read(&*disk, &layout(), &digest, 800_000).unwrap().list;
+        let identity = disk.stat(&layout().blob(&digest)).unwrap();
+        let record = Derived { identity, list: if has_list { list } else { None } };
+        derived::write(&*disk, &layout(), &digest, &record).unwrap();
+        let (simulation, store) = restarted(&disk);
+        simulation.block_on(async {
+            let trusted = store.open(&digest).await.unwrap().unwrap();
+            assert_ne!(trusted.read(300_000, 1).await.unwrap(), bytes[300_000..300_001]);
+            let blob = trusted.verified_anew();
+            assert!(
+                blob.verifies_ranges()
+                    && blob.try_read(300_000, 1).is_none()
+                    && blob.sendable(300_000, 1) == 0
+            );
+            if has_list {
+                assert_eq!(blob.read(600_000, 10).await.unwrap(), bytes[600_000..600_010]);
+            }
+            assert_eq!(blob.read(300_000, 1).await, Err(StoreError::Damaged(digest.clone())));
+            assert!(store.open(&digest).await.unwrap().is_none(), "it is in quarantine");
+        });
+    }
+}
+
+#[test]
 fn a_file_with_a_wrong_size_is_damaged() {
     for size in [0_u64, 100, 262_144, 699_999, 700_001, 2_000_000] {
         let bytes = content(2, 700_000);
