@@ -291,7 +291,7 @@ impl Host {
         files.into_iter().flatten().map(|digest| digest.unwrap().to_string()).collect()
     }
 
-    /// Does what `dockless backup` and `dockless restore` do, and returns the disk of the restored node.
+    /// Backs up and restores what this member stores, as the commands do, and returns the disk of the restored node.
     pub(crate) async fn back_up_and_restore(&self) -> Checked<Arc<SimDisk>> {
         let snapshot = self.must("POST", "backup", json!({})).await?;
         let (copy, [data, backup]) = (self.disk.borrow().fork(), [DATA, BACKUP].map(Path::new));

@@ -159,13 +159,14 @@ async fn a_node_with_its_own_prefix_is_restored_from_a_backup_and_from_the_bucke
     let backup = tempfile::tempdir().unwrap();
     let place = backup.path().to_str().unwrap();
     let copied = node.run(&["backup", place, "--json"]).expect(0).json();
-    assert_eq!((&copied["blobs"], &copied["blobs_in_bucket"]), (&0.into(), &4.into()));
-    run_configured(&node, &["fsck"], backup.path()).expect(0);
+    assert_eq!((&copied["blobs"], &copied["blobs_in_bucket"]), (&4.into(), &0.into()));
+    on(backup.path(), &["fsck"]).expect(0);
     node.wipe();
     node.run(&["restore", place]).expect(0);
     bucket.state().objects.retain(|key, _| key != "dockless/owner" && !key.contains("/metadata/"));
     node.start();
     node.pull("lost", &lost).await;
+    node.ok("storage move");
 
     until("the metadata is not saved", async || bucket.saved_index().is_some()).await;
     node.wipe();
@@ -193,32 +194,80 @@ async fn a_recovery_is_refused_while_a_node_runs_on_the_prefix() {
 }
 
 #[tokio::test]
-async fn backup_and_fsck_succeed_only_if_the_bucket_has_the_blobs() {
+async fn a_backup_brings_back_what_the_bucket_has_deleted() {
     for settings in [&[][..], &[SHARED]] {
         let (bucket, image, backup) = (Bucket::start(), image(1), tempfile::tempdir().unwrap());
         let (mut node, place) = (machine(&bucket, settings), backup.path().to_str().unwrap());
         node.start();
         node.push("v1", &image).await;
         node.run(&["backup", place]).expect(0);
+        delete(&node, &image).await;
+        collect(&node, &bucket, 0).await;
+        node.run(&["backup", place]).expect(0);
+
+        let without_bucket = Machine::new(Kind::Cluster);
+        without_bucket.run(&["restore", place, "--previous"]).expect(0);
+        without_bucket.started().pull("v1", &image).await;
+        node.run(&["restore", place, "--previous", "--repository", "app"]).expect(0);
+        node.pull("v1", &image).await;
+        delete(&node, &image).await;
+        collect(&node, &bucket, 0).await;
+
+        node.wipe();
+        node.run(&["restore", place, "--previous"]).expect(0);
+        bucket.state().objects.retain(|key, _| !key.ends_with("/owner") && !key.contains("/metadata/"));
+        node.start();
+        node.pull("v1", &image).await;
+        node.ok("storage move");
+        assert_eq!(bucket.keys("/blobs/").len(), 2);
+        node.pull("v1", &image).await;
+    }
+}
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "gives a backup the form of release 0.4.0")]
+async fn a_backup_that_has_left_its_blobs_in_the_bucket_is_restored_and_continued() {
+    let (bucket, image, backup) = (Bucket::start(), image(1), tempfile::tempdir().unwrap());
+    let (mut node, place) = (machine(&bucket, &[]), backup.path().to_str().unwrap());
+    node.start();
+    node.push("v1", &image).await;
+    node.run(&["backup", place]).expect(0);
+    std::fs::remove_dir_all(backup.path().join("store/blobs")).unwrap();
+    std::fs::write(backup.path().join("blobs-in-bucket"), "").unwrap();
+    assert_eq!(
+        run_configured(&node, &["fsck", "--json"], backup.path()).expect(0).json()["blobs_in_bucket"],
+        2
+    );
+    node.wipe();
+    assert_eq!(node.ok(&format!("restore {place}"))["blobs_in_bucket"], 2);
+    bucket.state().objects.retain(|key, _| key != "dockless/owner" && !key.contains("/metadata/"));
+    node.start();
+    node.pull("v1", &image).await;
+
+    assert_eq!(node.ok(&format!("backup {place}"))["blobs"], 2);
+    let states = node.ok(&format!("restore {place} --list"))["states"].clone();
+    assert_eq!((&states[0]["needs_bucket"], &states[1]["needs_bucket"]), (&true.into(), &false.into()));
+}
+
+#[tokio::test]
+async fn a_first_backup_and_fsck_succeed_only_if_the_bucket_has_the_blobs() {
+    for settings in [&[][..], &[SHARED]] {
+        let (bucket, image, backup) = (Bucket::start(), image(1), tempfile::tempdir().unwrap());
+        let (mut node, place) = (machine(&bucket, settings), backup.path().to_str().unwrap());
+        node.start();
+        node.push("v1", &image).await;
         node.stop();
-        let checked = [node.data(), backup.path().to_owned()];
-        for data in &checked {
-            assert_eq!(
-                run_configured(&node, &["fsck", "--json"], data).expect(0).json()["blobs_in_bucket"],
-                2
-            );
-            on(data, &["fsck"]).expect(1).assert_stderr("--config");
-        }
+        let data = node.data();
+        assert_eq!(run_configured(&node, &["fsck", "--json"], &data).expect(0).json()["blobs_in_bucket"], 2);
+        on(&data, &["fsck"]).expect(1).assert_stderr("--config");
 
         // In a shared prefix, another generation does not count.
         let layer = &image.layers[0].digest;
         let key = bucket.keys("/blobs/").into_iter().find(|key| key.contains(layer.hex())).unwrap();
         let bytes = bucket.state().objects.remove(&key).unwrap();
         bucket.state().objects.insert(format!("{}.{:016x}", key.split('.').next().unwrap(), 1), bytes);
-        for data in &checked {
-            let report = run_configured(&node, &["fsck", "--json"], data).expect(1).json();
-            assert_eq!(report["findings"][0]["digest"], layer.as_str());
-        }
+        let report = run_configured(&node, &["fsck", "--json"], &data).expect(1).json();
+        assert_eq!(report["findings"][0]["digest"], layer.as_str());
         node.start();
         node.run(&["backup", place])
             .expect(1)

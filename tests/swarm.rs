@@ -2,6 +2,7 @@
 
 mod absence;
 mod accounts;
+mod backups;
 mod bad_peers;
 mod balanced;
 mod beside;

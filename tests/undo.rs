@@ -165,7 +165,7 @@ async fn one_backup_has_the_whole_swarm_without_what_was_deleted() {
     other.client().push_image("you/leaked", Some("1"), &leaked).await;
     let directory = std::sync::Arc::new(tempfile::tempdir().unwrap());
     let [backup, data] = ["backup", "data"].map(|name| directory.path().join(name).display().to_string());
-    own.ok(&format!("backup {backup} --swarm"));
+    own.ok(&format!("backup {backup}"));
     other.ok("rm you/leaked --yes");
     outlast_reuse().await;
     assert_eq!(own.ok(&format!("backup {backup} --swarm"))["copied_bytes"], 0);

@@ -218,11 +218,32 @@ fn a_new_member_is_not_ready_after_an_interruption_or_with_a_full_disk() {
                 assert!(scene.problems(0).await.contains(APP), "{}", scene.problems(0).await);
                 assert_eq!(scene.admin(0, "GET", "swarm", Value::Null).await["copied"], false);
                 let listed = scene.admin(0, "GET", "swarm/repositories", Value::Null).await;
-                assert_eq!(listed["elsewhere"], json!([APP]), "a backup names it");
+                assert_eq!(listed["elsewhere"], json!([APP]));
             }
             scene.group.repair().await.unwrap();
             scene.group.await_readiness().await.unwrap();
             assert!(scene.has(0, PLATFORM));
         });
     }
+}
+
+#[test]
+fn a_backup_names_a_member_that_is_cut_off_although_all_is_replicated() {
+    play(swarm(3, 3), "", async |scene| {
+        let left_out = async || {
+            scene.admin(0, "POST", "backup?swarm=true", json!({})).await["swarm"]["left_out"].clone()
+        };
+        scene.push(2, APP, "v1", IMAGE).await;
+        scene.group.settle().await.unwrap();
+        assert_eq!(left_out().await, json!([]));
+        scene.group.inflict(2, Fault::Isolate);
+        for seconds in [0, 600] {
+            scene.wait(seconds).await;
+            let named = left_out().await;
+            assert!(named[0][1].as_str().unwrap().contains("does not answer"), "{named}");
+        }
+        scene.group.repair().await.unwrap();
+        scene.group.settle().await.unwrap();
+        assert_eq!(left_out().await, json!([]));
+    });
 }

@@ -79,14 +79,11 @@ async fn a_backup_that_is_restored_outside_the_swarm_brings_a_repository_back() 
 }
 
 #[tokio::test]
-async fn a_member_without_a_replica_says_what_its_backup_and_its_pages_lack() {
+async fn a_member_without_a_replica_says_what_its_pages_lack() {
     let storage = member(92, None, &[], &[]);
     let cache = member(92, Some(storage.port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
     cache.knows(1).await;
     storage.push("v1", &ImageBuilder::new(1).build()).await;
-    let place = tempfile::tempdir().unwrap();
-    let backed_up = cache.run(&["backup", place.path().to_str().unwrap()]).expect(0);
-    backed_up.assert_stderr("lack images of 1 repository, such as app");
     cache.apply_settings("[[storage.quotas]]\nrepositories = '**'\nbytes = '1GiB'");
     assert!(cache.run(&["status"]).expect(0).stdout.contains("on this member of the swarm"));
     for path in ["/?kind=image", "/?severity=critical", "/retention?repository=app"] {

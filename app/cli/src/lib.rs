@@ -154,7 +154,7 @@ enum Commands {
     Decrypt(encryption::Decrypt),
     /// List the recipients of an encrypted image
     Recipients(encryption::Recipients),
-    /// Back up a running node, or its whole swarm, to a directory
+    /// Back up the whole registry to a directory
     Backup(backup::Backup),
     /// Create the data directory of a new node from a backup
     Restore(restore::Restore),

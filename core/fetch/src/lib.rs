@@ -41,6 +41,7 @@ pub use engine_image::EngineImage;
 pub use fetcher::Fetcher;
 pub use mirror::Mirror;
 pub use read_ahead::ReadAhead;
+pub use source::LeftInPlace;
 pub use source::{
     ArrivingFile, BlobSender, BlobStream, RequestContext, Source, SourceBlob, SourceError, SourceKind,
     SourceStatus, SourceTraits, StreamedBlob, Swept, Upstream, UpstreamName, fits_unconfirmed,

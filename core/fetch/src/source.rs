@@ -408,8 +408,22 @@ pub trait Source: Send + Sync {
         Ok(Swept::default())
     }
 
+    /// The content of the registry that only this source stores.
+    async fn left_in_place(&self) -> Result<LeftInPlace, SourceError> {
+        Ok(LeftInPlace::default())
+    }
+
     /// Its current status.
     async fn status(&self) -> SourceStatus;
+}
+
+/// What a node serves from the storage of the registry that it replaces, without having it in its own.
+#[derive(Debug, Default)]
+pub struct LeftInPlace {
+    /// The repositories with tags or manifests that are not taken over.
+    pub repositories: Vec<RepositoryName>,
+    /// Whether images that are taken over have their layers only there.
+    pub has_layers: bool,
 }
 
 /// What a source has deleted.

@@ -48,6 +48,20 @@ impl Sources {
         self.list.load().iter().any(|tracked| tracked.source.is_private())
     }
 
+    /// What all sources have [left in place](Source::left_in_place).
+    ///
+    /// # Errors
+    /// The error of the first source that fails.
+    pub async fn left_in_place(&self) -> Result<crate::LeftInPlace, SourceError> {
+        let mut all = crate::LeftInPlace::default();
+        for tracked in self.all().iter() {
+            let left = tracked.source.left_in_place().await?;
+            all.repositories.extend(left.repositories);
+            all.has_layers |= left.has_layers;
+        }
+        Ok(all)
+    }
+
     /// Lets each source [sweep](Source::sweep) away the files of deleted images.
     ///
     /// # Errors

@@ -20,11 +20,16 @@ pub trait VolumeStorage: Send + Sync {
 
     /// Preserves (freezes) the current state of all volumes, so that a backup can copy it.
     async fn freeze_all(&self) -> Result<FrozenVolumes, Error>;
+
+    /// Answers a request of `borrower`, another member of the swarm, whose backup copies the volume `name`. Only the
+    /// volumes know the form of `part` and of the answer.
+    async fn lend(&self, borrower: &str, name: &str, part: &str) -> Result<Vec<u8>, Error>;
 }
 
 /// A volume as quotas see it.
 #[derive(Clone, Debug)]
 pub struct VolumeSize {
+    pub name: String,
     /// The repository whose quota the volume counts towards, and which holds its snapshots.
     pub repository: RepositoryName,
     /// Its size in bytes.

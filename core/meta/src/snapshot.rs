@@ -268,7 +268,7 @@ pub enum BlobFact {
     Stored(u64),
 }
 
-/// Passes the blobs of the snapshot `file` to `each`, unsorted. A blob is passed once for each repository that has it.
+/// Passes the blobs of the snapshot `file` to `each`, unsorted. A blob is passed with each repository that has it.
 /// `path` is only used in error messages.
 ///
 /// # Errors
@@ -276,16 +276,16 @@ pub enum BlobFact {
 pub fn read_blobs(
     file: Arc<dyn DiskFile>,
     path: &Path,
-    each: &mut dyn FnMut(Digest, BlobFact) -> io::Result<()>,
+    each: &mut dyn FnMut(Digest, BlobFact, Option<RepositoryName>) -> io::Result<()>,
 ) -> Result<(), SnapshotError> {
     read_lines(file, path, &mut |line| {
         match line {
-            Line::Blob(blob) => each(blob.digest, BlobFact::Linked(blob.size))?,
+            Line::Blob(blob) => each(blob.digest, BlobFact::Linked(blob.size), Some(blob.repository))?,
             Line::Account(line::Account { key, value }) => {
                 if let Some((digest, row)) = SharedBlob::of_row(&key, &value)
                     && row.is_stored
                 {
-                    each(digest, BlobFact::Stored(row.generation))?;
+                    each(digest, BlobFact::Stored(row.generation), None)?;
                 }
             }
             _ => {}

@@ -111,6 +111,7 @@ pub use dockless_local::{
     SMALL_BYTES_MAX, ScrubStatus, SharedKeys, StorageSettings, Uploads, VolumeSize, VolumeStorage, gc,
     is_bucket, signature_subject, signature_tags,
 };
+pub use dockless_local::{Survey, VolumeOfMember};
 pub use dockless_meta::BinScope;
 pub use dockless_meta::command::TagCondition;
 pub use dockless_spans::{

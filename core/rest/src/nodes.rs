@@ -183,7 +183,7 @@ pub struct Membership {
 /// Whether the machine of a member may be switched off.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SwarmSafety {
-    /// Whether members that answer now have all that it shares, with all replicas but its own.
+    /// Whether members that answer now have all that it has, with all replicas but its own.
     pub safe: bool,
     /// The number of repositories that lack replicas on them.
     pub waiting: usize,
@@ -193,9 +193,9 @@ pub struct SwarmSafety {
     pub accounts_copied: bool,
     /// The number of repositories that never get a replica, because they are private or `swarm.copies` is 1.
     pub unreplicated: usize,
-    /// The number of those that `swarm.share` leaves out. They stay on the machine, and do not count.
+    /// The number of those that `swarm.share` leaves out. Only this machine has them.
     pub unshared: usize,
-    /// The repositories of its volumes. These stay on the machine too.
+    /// The repositories of its volumes, which only this machine has.
     pub volumes: Vec<RepositoryName>,
 }
 

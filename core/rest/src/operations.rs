@@ -441,7 +441,7 @@ operations! {
 
     /// Write a snapshot of the ledger. The caller copies the rest
     BeginBackup() = Post "/backup", Operator;
-        [flag("swarm", "Whether to add the images of the other members")]
+        [flag("swarm", "Whether to add what only other members have")]
         NoBody => storage::BackupSnapshot;
 
     /// Record that a complete backup has ended
@@ -507,6 +507,10 @@ operations! {
     /// List the known members
     ListSwarmMembers() = Get "/swarm/members", Operator;
         NoBody => nodes::SwarmMembers;
+
+    /// Read a part of the volume of another member, for a backup. The answer is not always JSON
+    ReadMemberVolume(member, name, part) = Get "/swarm/members/{member}/volumes/{name}/{part}", Operator;
+        NoBody => Untyped;
 
     /// Show how far the members are with the running transfers
     ShowRollout() = Get "/swarm/rollout", Operator;

@@ -211,18 +211,31 @@ pub struct BackupSnapshot {
     /// Absent if the node has no volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BackupVolumes>,
-    /// Present if the request has asked for the swarm.
+    /// Present if the request has asked for the whole registry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub swarm: Option<BackupOfSwarm>,
 }
 
-/// What a snapshot has of the other members of a swarm.
+/// What a backup needs beyond the content of the node.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BackupOfSwarm {
-    /// A file with the digests of the blobs that the caller must pull, as a JSON array.
-    pub blobs: PathBuf,
-    /// The repositories and images that are incomplete, with the reason.
+    /// The members, repositories and images that are missing or incomplete, with the reason.
     pub left_out: Vec<(String, String)>,
+    /// The volumes of the other members, which the caller must copy. Absent if the release of the node does not ask for
+    /// them.
+    #[serde(default)]
+    pub volumes: Option<Vec<MemberVolume>>,
+}
+
+/// A volume of another member of a swarm.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MemberVolume {
+    /// The id of the member.
+    pub member: String,
+    /// Its name and the beginning of its id.
+    pub label: String,
+    /// The name of the volume.
+    pub name: String,
 }
 
 /// The end of a backup.

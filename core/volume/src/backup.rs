@@ -8,6 +8,8 @@
 //! Pages and chunks are files in the chunk store. A *pin* protects files from garbage collection. A *member* is a node
 //! of a cluster.
 
+mod loan;
+
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -21,6 +23,7 @@ use dockless_runtime::disk::{
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Disk, DiskFile, Runtime, async_trait};
 
+pub use self::loan::{Borrowed, Lender};
 use crate::catalog::{Catalog, CatalogEntry};
 use crate::chunk::{ChunkId, Root};
 use crate::engine::Engine;
@@ -53,6 +56,7 @@ impl VolumeStorage for Engine {
         // Exports are the snapshots that are being made. They may use more space than the catalog shows.
         let exports: Vec<_> = self.exports.lock().iter().filter_map(Weak::upgrade).collect();
         let size = |(name, entry): (&VolumeName, &CatalogEntry)| VolumeSize {
+            name: name.to_string(),
             repository: name.repository(),
             size: entry.volume.size,
             used: exports
@@ -94,6 +98,16 @@ impl VolumeStorage for Engine {
         self.freeze_for_backup()
             .await
             .map_err(|error| dockless_registry::Error::Unavailable(error.to_string()))
+    }
+
+    async fn lend(
+        &self,
+        borrower: &str,
+        name: &str,
+        part: &str,
+    ) -> Result<Vec<u8>, dockless_registry::Error> {
+        let lent = self.answer_borrower(borrower, name, part).await;
+        lent.map_err(|error| dockless_registry::Error::Unavailable(error.to_string()))
     }
 }
 
@@ -270,6 +284,8 @@ pub struct Copied {
     pub bytes: u64,
     /// The bytes that were copied because the destination did not have them.
     pub copied_bytes: u64,
+    /// The volumes of other members that have another name in the copy: what they are, and that name.
+    pub renamed: Vec<(String, String)>,
     /// The files that could not be read, and why.
     pub left_out: Vec<(String, String)>,
 }
@@ -326,15 +342,29 @@ pub fn keep_state(disk: &dyn Disk, from: &Origin, to: &Path) -> Result<(), Error
 /// # Errors
 /// If the catalog cannot be read, or `to` cannot be written.
 pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool) -> Result<Copied, Error> {
+    copy_with(disk, from, &Borrowed::default(), to, quick)
+}
+
+/// Like [`copy`], and adds the volumes of other members to the catalog. `to` has their chunks already.
+///
+/// # Errors
+/// As [`copy`].
+pub fn copy_with(
+    disk: &Arc<dyn Disk>,
+    from: Option<&Origin>,
+    borrowed: &Borrowed,
+    to: &Path,
+    quick: bool,
+) -> Result<Copied, Error> {
     let catalog = match from {
         Some(origin) => origin.catalog(&**disk)?,
         None => None,
     };
     let mut copied = Copied::default();
-    if catalog.is_none() && disk.stat(to).is_err() {
+    if catalog.is_none() && borrowed.is_empty() && disk.stat(to).is_err() {
         return Ok(copied);
     }
-    let catalog = catalog.unwrap_or_default();
+    let mut catalog = catalog.unwrap_or_default();
     // Without `from` the catalog is empty, so `source` is never read and `to` is only a placeholder.
     let source = Store::new(disk.clone(), from.map_or(to, |from| &from.directory));
     let target = Store::new(disk.clone(), to);
@@ -371,6 +401,8 @@ pub fn copy(disk: &Arc<dyn Disk>, from: Option<&Origin>, to: &Path, quick: bool)
         copied.volumes += 1;
         copied.bytes += entry.base.root.used;
     }
+
+    borrowed.add_to(&mut catalog, &mut copied);
 
     // Replace the catalog. The old catalog becomes the previous state, unless a previous state already exists.
     target.sync()?;

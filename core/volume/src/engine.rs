@@ -45,6 +45,14 @@ pub(crate) struct Export {
     pub(crate) used: u64,
 }
 
+/// A frozen state that the backup of another member is copying.
+pub(crate) struct Loan {
+    pub(crate) root: Root,
+    pub(crate) _pins: [Pin; 2],
+    /// The time of the last request, on the monotonic clock.
+    pub(crate) used_at: Duration,
+}
+
 /// The volumes of a node. The node works alone until [`Engine::join`] makes it a member of a cluster.
 pub struct Engine {
     pub(crate) storage: Arc<Storage>,
@@ -58,6 +66,8 @@ pub struct Engine {
     /// The snapshots that are being made. Their roots include the latest writes, and so may be larger than the roots in
     /// the catalog.
     pub(crate) exports: Mutex<Vec<Weak<Export>>>,
+    /// The frozen volumes that the backups of other members are copying, by member and volume.
+    pub(crate) loans: Arc<Mutex<BTreeMap<(String, VolumeName), Loan>>>,
     /// Held from the check of a quota until the volume is created or resized.
     growing: tokio::sync::Mutex<()>,
     /// The number of the last challenge of each volume, and when this node first saw it.
@@ -99,6 +109,7 @@ impl Engine {
             swarm: OnceLock::new(),
             volume_locks: Mutex::default(),
             exports: Mutex::default(),
+            loans: Arc::default(),
             growing: tokio::sync::Mutex::default(),
             challenges: Mutex::default(),
         });

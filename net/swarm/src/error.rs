@@ -124,6 +124,18 @@ pub enum SwarmError {
     /// Other members do not have everything that this node has.
     #[error("{0}: wait, or leave anyway with --force")]
     NotHandedOver(#[from] HandOverError),
+    /// The node has a volume, which no other member gets.
+    #[error(
+        "only this machine has the volume {0}: clone a snapshot of it on another member and remove it here, or leave \
+         with --force and keep this disk"
+    )]
+    KeepsVolume(String),
+    /// The node has a repository that it does not share.
+    #[error(
+        "only this machine has {0}, which it does not share (`swarm.share`, `swarm.private`): share or remove it, or \
+         leave with --force and keep this disk"
+    )]
+    KeepsRepository(dockless_oci::RepositoryName),
     /// The shared accounts cannot be read or changed.
     #[error(transparent)]
     Accounts(#[from] LedgerError),

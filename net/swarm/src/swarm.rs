@@ -4,6 +4,7 @@
 //! that secret and the addresses of some members.
 
 pub(crate) mod agents;
+mod backup;
 mod guests;
 mod jobs;
 mod names;
@@ -215,6 +216,7 @@ impl Swarm {
         let _leaving = if force || running.peers.is_only_member() {
             None
         } else {
+            running.check_nothing_stays()?;
             Some(running.replication.hand_over(&running.heartbeats).await?)
         };
         // Tell the other members when images were last pulled here, because their retention rules need these times.

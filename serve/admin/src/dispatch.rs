@@ -173,6 +173,7 @@ pub fn answer<'a>(
             | O::MergeSwarm
             | O::ResolveConflicts
             | O::ListSwarmMembers
+            | O::ReadMemberVolume
             | O::ShowRollout
             | O::ListSwarmRepositories
             | O::LocateRepository

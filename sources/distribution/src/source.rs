@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dockless_fetch::{
-    Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
-    SourceTraits, Swept, verified_blob,
+    LeftInPlace, Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
+    SourceStatus, SourceTraits, Swept, verified_blob,
 };
 use dockless_meta::{BinContent, BinScope, Ledger, LedgerError};
 use dockless_oci::distribution::blob_path;
@@ -246,6 +246,11 @@ impl Source for OldRegistry {
             ));
         }
         Sweep::new(&self.storage, witness).run(&repositories, self.clock.unix_ms()).await
+    }
+
+    async fn left_in_place(&self) -> Result<LeftInPlace, SourceError> {
+        let repositories = self.repositories(&Principal::Owner).await?;
+        Ok(LeftInPlace { repositories, has_layers: self.has_layers.load(Ordering::Relaxed) })
     }
 
     async fn status(&self) -> SourceStatus {

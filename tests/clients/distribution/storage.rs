@@ -272,6 +272,9 @@ fn a_bucket_keeps_old_and_new_images_without_a_volume() {
     contains_all(&site.dockless("garbage-collect config.yml").fails(), &["no node has run"]);
     let node = start(&site, "first");
     site.logs("are taken over");
+    site.dockless("backup saved --data first").ok();
+    let saved = site.sandbox.path("saved/store");
+    assert!(dockless_store::blob_path(&saved, &app.children.last().unwrap().digest).exists());
     site.delete("team/app", &deleted);
     let withdrawn = site.push_new("team/app:latest", 5);
     site.delete("team/app", &withdrawn);

@@ -64,11 +64,7 @@ fn backups_of_a_swarm() {
     push(a);
     Layout::new(b.sandbox.path("other")).runnable("v1", Flavour::Oci, 2);
     b.run("skopeo copy --dest-tls-verify=false oci:other:v1 docker://127.0.0.1:5000/you/other:1");
-    contains_all(
-        &a.run("dockless backup /media/backup"),
-        &["lack images of 1 repository, such as you/other"],
-    );
-    a.run(&block(PAGE, "Back up a swarm"));
+    a.run(&block(PAGE, "Back up"));
 
     b.run("dockless rm --yes you/app");
     a.shell(PULL).fails();

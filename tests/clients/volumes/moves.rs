@@ -28,6 +28,14 @@ fn a_snapshot_is_cloned_by_a_member_of_the_swarm_and_by_others_only_with_its_key
     until("the other member clones it", || second.volume("clone data:one copy").run().succeeded());
     assert_has_file(&second, "copy");
 
+    let (mut restored, backup) = (Host::start(""), second.path("backup"));
+    contains_all(&second.command("backup").arg(&backup).ok(), &["in 2 volumes"]);
+    restored.stop();
+    fs::remove_dir_all(restored.path("data")).unwrap();
+    restored.command("restore --outside-swarm").arg(&backup).ok();
+    restored.start_again();
+    assert_has_file(&restored, "data");
+
     let (mut stranger, layout) = (Host::start(""), first.path("layout"));
     first.command("export volumes/data:one --to").arg(&layout).ok();
     stranger.command("import").arg(&layout).ok();

@@ -7,7 +7,6 @@ mod fetched;
 mod incomplete;
 mod states;
 
-use std::collections::HashSet;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
@@ -30,7 +29,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub use self::blob_list::{BlobList, ListedBlob, SortedBlobs};
-pub use self::fetched::ArrivingBlob;
+pub use self::fetched::RunningNode;
 use self::incomplete::Incomplete;
 pub use self::states::{Retention, State};
 use crate::error::Error;
@@ -50,7 +49,7 @@ const PIECES: &str = "swarm/pieces";
 /// The maximum size of a file in these directories.
 const SMALL_BYTES_MAX: usize = 16 << 20;
 
-/// Marks a backup whose blobs without a file are in the bucket of its node.
+/// Marks a state whose blobs without a file are in the bucket of its node. Releases up to 0.4.0 did not copy them.
 const HAS_BUCKET: &str = "blobs-in-bucket";
 
 /// The source of a copy.
@@ -63,14 +62,12 @@ pub struct Origin {
     snapshot: Arc<dyn DiskFile>,
     snapshot_path: PathBuf,
     index: u64,
-    /// Whether blobs without a file are in a bucket, where they stay.
-    pub has_bucket: bool,
-    /// Those that the bucket is known to lack.
-    pub not_in_bucket: HashSet<Digest>,
-    /// Blobs that the caller has put into the destination, or verified there.
-    pub fetched: HashSet<Digest>,
-    /// The bytes that it has written for them.
-    pub fetched_bytes: u64,
+    /// Whether it is marked with [`HAS_BUCKET`].
+    has_bucket: bool,
+    /// Sends the blobs that have no file. `None` if the origin is a backup.
+    pub node: Option<Box<dyn RunningNode>>,
+    /// The volumes of other members, whose files the caller has put into the destination.
+    pub borrowed: volumes::Borrowed,
     /// The volumes, if there are any.
     pub volumes: Option<volumes::Origin>,
     /// What it is known to lack, such as volumes that the node could not read.
@@ -84,12 +81,14 @@ pub struct Copied {
     pub blobs: u64,
     /// Their size in bytes.
     pub bytes: u64,
-    /// The number of further blobs, which are only in the bucket.
+    /// The number of further blobs, which an earlier release has left in the bucket.
     pub blobs_in_bucket: u64,
     /// The number of volumes in the copy.
     pub volumes: u64,
     /// The bytes of their chunks.
     pub volume_bytes: u64,
+    /// The volumes of other members whose name is not unique, each with its name in the copy.
+    pub renamed_volumes: Vec<(String, String)>,
     /// The number of bytes that the destination did not have.
     pub copied_bytes: u64,
     /// The number of earlier states that a backup keeps beside it.
@@ -162,9 +161,8 @@ impl Origin {
             snapshot_path,
             index,
             has_bucket: false,
-            not_in_bucket: HashSet::new(),
-            fetched: HashSet::new(),
-            fetched_bytes: 0,
+            node: None,
+            borrowed: volumes::Borrowed::default(),
             volumes: None,
             left_out: Vec::new(),
         })
@@ -239,10 +237,7 @@ impl Origin {
         let is_absent =
             |path: PathBuf| disk.stat(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
         // Other digests never move to a bucket.
-        self.has_bucket
-            && digest.algorithm() == Algorithm::Sha256
-            && !self.not_in_bucket.contains(digest)
-            && is_absent(blob_path(&store, digest))
+        self.has_bucket && digest.algorithm() == Algorithm::Sha256 && is_absent(blob_path(&store, digest))
     }
 
     /// Makes this the newest state of the backup `to`, as [`Origin::copy`] does, and removes the earlier states that
@@ -265,16 +260,12 @@ impl Origin {
         // The volumes take effect during the copy, which may be interrupted afterwards.
         let newest = [&self.left_out[..], &before.newest[..]].concat();
         Incomplete { newest, previous: previous.clone() }.write(disk, place)?;
-        // The snapshot takes effect last, and must not be read without the mark.
-        if self.has_bucket {
-            write_file_durable(disk, &place.join(HAS_BUCKET), b"", false)?;
-        }
         let mut copied = self.copy(machine, blobs, to, quick, progress)?;
         Incomplete { newest: copied.left_out.clone(), previous }.write(disk, place)?;
         let kept_states = states::apply_retention(disk, place)?;
         copied.earlier_states = kept_states.len() as u64;
         self.remove_earlier(machine, blobs, to, &copied, &kept_states)?;
-        if copied.blobs_in_bucket == 0 && copied.left_out.is_empty() {
+        if copied.left_out.is_empty() {
             remove_durable(disk, &place.join(HAS_BUCKET))?;
         }
         Ok(copied)
@@ -296,10 +287,11 @@ impl Origin {
         self.copy_small(disk, Path::new(REGISTRY_ID_FILE), to.path(), &mut copied)?;
         self.copy_blobs(disk, blobs, to, quick, &progress, &mut copied)?;
         let place = to.path().join(dockless_volume::DIRECTORY);
-        let of_volumes =
-            volumes::copy(machine, self.volumes.as_ref(), &place, quick).map_err(io::Error::other)?;
+        let of_volumes = volumes::copy_with(machine, self.volumes.as_ref(), &self.borrowed, &place, quick)
+            .map_err(io::Error::other)?;
         (copied.volumes, copied.volume_bytes) = (of_volumes.volumes, of_volumes.bytes);
-        copied.copied_bytes += of_volumes.copied_bytes + self.fetched_bytes;
+        copied.copied_bytes += of_volumes.copied_bytes;
+        copied.renamed_volumes = of_volumes.renamed;
         copied.left_out.extend(of_volumes.left_out.into_iter().map(|(item, error)| LeftOut { item, error }));
         self.copy_keys(disk, to.path(), &mut copied)?;
         let mut left_out = self.left_out.clone();
@@ -411,25 +403,20 @@ impl Origin {
             }
         };
         let work = || {
-            while let Some(ListedBlob { digest, size, .. }) = &next() {
+            while let Some(blob @ ListedBlob { digest, size, .. }) = &next() {
                 let path = blob_path(&store, digest);
                 let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
-                let is_trusted = quick || self.fetched.contains(digest);
                 let new_bytes =
-                    if has_size && (is_trusted || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
+                    if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
                         progress(*size);
                         Ok(0)
                     } else if self.is_in_bucket(disk, digest) {
-                        Err(CopyError::Origin("it has no file".to_owned()))
+                        progress(*size);
+                        lock().1.blobs_in_bucket += 1;
+                        continue;
                     } else {
-                        self.copy_blob(disk, digest, &path, progress).map(|()| *size)
+                        self.copy_blob(disk, blob, &path, progress).map(|()| *size)
                     };
-                // Also one that has moved there just now.
-                if matches!(new_bytes, Err(CopyError::Origin(_))) && self.is_in_bucket(disk, digest) {
-                    progress(*size);
-                    lock().1.blobs_in_bucket += 1;
-                    continue;
-                }
                 let (_, copied, failure) = &mut *lock();
                 match new_bytes {
                     Ok(new_bytes) => {
@@ -454,31 +441,40 @@ impl Origin {
         failure.map_or(Ok(()), Err)
     }
 
+    /// Copies a blob from its file, or else through the node.
     fn copy_blob(
         &self,
         disk: &dyn Disk,
-        digest: &Digest,
+        blob: &ListedBlob,
         to: &Path,
         progress: impl Fn(u64),
     ) -> Result<(), CopyError> {
         let store = self.data.join("store");
-        let (path, quarantined) = (blob_path(&store, digest), quarantine_path(&store, digest));
-        let copied = write_atomically(disk, to, OpenMode::CreateNew, |file| {
-            read_blob(disk, &path, digest, |piece, at| {
-                progress(piece.len() as u64);
-                write_all_at(file, piece, at)
+        let (path, quarantined) = (blob_path(&store, &blob.digest), quarantine_path(&store, &blob.digest));
+        let copy_file = || {
+            write_atomically(disk, to, OpenMode::CreateNew, |file| {
+                read_blob(disk, &path, &blob.digest, |piece, at| {
+                    progress(piece.len() as u64);
+                    write_all_at(file, piece, at)
+                })
             })
-        });
-        match copied {
-            Err(CopyError::Origin(_)) if disk.stat(&path).is_err() && disk.stat(&quarantined).is_ok() => {
-                Err(CopyError::Origin(format!("`{}` is damaged, and in quarantine", quarantined.display())))
+        };
+        let file_problem = if disk.stat(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            let is_quarantined = disk.stat(&quarantined).is_ok();
+            is_quarantined.then(|| format!("`{}` is damaged, and in quarantine", quarantined.display()))
+        } else {
+            match copy_file() {
+                Err(CopyError::Origin(why)) => Some(why),
+                done => return done,
             }
-            Err(CopyError::Origin(_))
-                if self.has_bucket && self.not_in_bucket.contains(digest) && disk.stat(&path).is_err() =>
-            {
-                Err(CopyError::Origin("it is missing in the bucket, or has another size there".to_owned()))
-            }
-            copied => copied,
+        };
+        let fetched = match &self.node {
+            Some(node) => fetched::fetch(disk, &**node, blob, to, &progress),
+            None => Err(CopyError::Origin(format!("`{}` is missing", path.display()))),
+        };
+        match fetched {
+            Err(CopyError::Origin(why)) => Err(CopyError::Origin(file_problem.unwrap_or(why))),
+            done => done,
         }
     }
 

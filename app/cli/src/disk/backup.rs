@@ -1,6 +1,6 @@
 //! `dockless backup`.
 
-mod swarm;
+mod node;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,46 +10,37 @@ use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, Retention, destination};
 use dockless_config::failure::{Exit, Failure};
 use dockless_registry::BACKUP_JOB;
-use dockless_rest::nodes::SwarmRepositories;
 use dockless_rest::operations as op;
-use dockless_rest::storage::{BackupEnd, BackupSnapshot, BackupTime, BackupVolumes, MissingBlobs};
+use dockless_rest::storage::{BackupEnd, BackupSnapshot, BackupTime, MemberVolume};
 use dockless_runtime::disk::{RealDisk, remove_tree};
 use dockless_runtime::{Disk, Runtime};
 
-use self::swarm::OtherMembers;
 use crate::NodeArgs;
 use crate::admin_client::{AdminClient, jobs};
-use crate::members::swarm::safe;
 use crate::terminal::output;
 use crate::terminal::progress::CopyBar;
-
-/// The repositories that a note names.
-const NAMED_MAX: usize = 5;
 
 /// `dockless backup DIR`.
 #[derive(Args)]
 #[command(after_help = "\
 The node keeps serving; the backup is a snapshot from the start of the command.
-It has every image and volume, the node's keys and its swarm membership, but no
-htpasswd or configuration file. DIR must be empty or hold a backup of the same
-node. A second backup verifies the blobs in DIR, and copies what is new or
-damaged. Blobs that are in a bucket stay there: the node checks that the bucket
-has them, and the backup is restored for a node with the same bucket.
-
-With --swarm, a member also gets the images and objects that only other members
-have. Volumes are only in the backup of their own member.
+It has the images and volumes of all members, also the blobs in a bucket, and the
+node's keys and swarm membership, but no htpasswd or configuration file. DIR must
+be empty or hold a backup of the same node. A second backup verifies the blobs in
+DIR, and copies what is new or damaged.
 
 DIR keeps earlier states, which share their blobs: the one before the newest, and
 the first of each of the last seven days and four weeks that had a backup. It
 remembers other numbers. With 0 for both, it has only the newest state.
 
-A blob or volume that is damaged on the node is reported and skipped. The command then
-exits with 1, and DIR keeps its last complete state.")]
+A member that does not answer, and content that is damaged or that a member keeps to
+itself, is named and skipped. The command then exits with 1, and DIR keeps its last
+complete state.")]
 pub(crate) struct Backup {
     /// The directory for the backup
     #[arg(value_name = "DIR", required_unless_present = "forget_schedule")]
     to: Option<PathBuf>,
-    /// In a swarm, back up the images of all members
+    /// Has no effect: a backup always covers all members
     #[arg(long)]
     swarm: bool,
     /// Do not read the blobs that DIR has already; only compare their sizes
@@ -86,6 +77,9 @@ pub(super) fn report(copied: &Copied, place: &Path, json: bool, hint: &str) -> R
             }
         };
         output::line(&format!("{} holds {bytes} in {blobs}{volumes}, {new} of it new", place.display()))?;
+        for (volume, name) in &copied.renamed_volumes {
+            output::line(&output::visible(&format!("{volume} is called {name} there")))?;
+        }
         if copied.earlier_states > 0 {
             output::line(&format!(
                 "it also keeps {}",
@@ -101,45 +95,34 @@ pub(super) fn report(copied: &Copied, place: &Path, json: bool, hint: &str) -> R
         return Ok(());
     }
     for LeftOut { item, error } in &copied.left_out {
-        output::note(&format!("{item}: {error}"));
+        output::note(&output::visible(&format!("{item}: {error}")));
     }
     let count = output::count(copied.left_out.len() as u64, "item");
     Err(Failure::failed(format!("{count} left out; everything else was copied")).hint(hint))
 }
 
-/// Records what the node has found out about its bucket.
-fn note_bucket(origin: &mut Origin, missing: Option<MissingBlobs>) {
-    origin.has_bucket = true;
-    let error = match missing {
-        Some(MissingBlobs { count, digests }) => {
-            let unnamed = count.saturating_sub(digests.len() as u64);
-            origin.not_in_bucket.extend(digests);
-            (unnamed > 0).then(|| format!("it lacks {}", output::count(unnamed, "further blob")))
-        }
-        None => Some("the node has not checked its blobs: restart it with this release".to_owned()),
-    };
-    origin.left_out.extend(error.map(|error| LeftOut { item: "the bucket".to_owned(), error }));
-}
-
-/// What the backup of a member lacks of its swarm; `None` if nothing, or outside a swarm.
-async fn lacking_of_swarm(client: &mut AdminClient) -> Option<String> {
-    let members = client.ask_optional(op::ListSwarmMembers::at()).await.ok()??.members?;
-    if members.is_empty() {
-        return None;
+/// The state that the node has prepared, with what it has left out.
+fn origin_of(data: &Path, begun: &BackupSnapshot) -> Result<Origin, Failure> {
+    let mut origin = Origin::new(&RealDisk, data, &begun.directory, begun.snapshot)?;
+    origin.node = Some(Box::new(node::Blobs {
+        data: data.to_owned(),
+        runtime: tokio::runtime::Handle::current(),
+        not_in_bucket: begun.missing.iter().flat_map(|missing| missing.digests.clone()).collect(),
+    }));
+    origin.volumes = begun.volumes.as_ref().map(|volumes| dockless_volume::backup::Origin {
+        directory: volumes.directory.clone(),
+        state: dockless_volume::backup::State::Newest,
+    });
+    let mut left_out = Vec::from_iter(begun.swarm.iter().flat_map(|swarm| swarm.left_out.clone()));
+    left_out.extend(begun.volumes.iter().flat_map(|volumes| volumes.left_out.clone()));
+    let has_asked_members = begun.swarm.as_ref().is_some_and(|swarm| swarm.volumes.is_some());
+    if !has_asked_members && (origin.is_member(&RealDisk) || RealDisk.stat(&data.join("raft")).is_ok()) {
+        let why =
+            "the node runs an earlier release, which does not ask them all: restart it with this release";
+        left_out.push(("the other members".to_owned(), why.to_owned()));
     }
-    let lacking = match client.ask::<_, SwarmRepositories>(op::ListSwarmRepositories::at()).await {
-        Ok(SwarmRepositories { elsewhere, .. }) => {
-            let names = Vec::from_iter(elsewhere.iter().take(NAMED_MAX).map(|name| name.as_str()));
-            names.first()?;
-            format!(
-                "may lack images of {}, such as {}",
-                safe::repositories(elsewhere.len()),
-                names.join(", ")
-            )
-        }
-        Err(failure) => format!("may lack repositories ({})", failure.message),
-    };
-    Some(format!("this is a backup of one member, and {lacking}; --swarm adds the images of all members"))
+    origin.left_out.extend(left_out.into_iter().map(|(item, error)| LeftOut { item, error }));
+    Ok(origin)
 }
 
 /// Tells the node, for its status. The backup is good also if that fails, as on a read-only node.
@@ -165,38 +148,27 @@ impl Backup {
                 output::line("no further backup is expected")
             };
         };
-        client.note_cache_only();
         crate::container::note_if_lost(to)?;
         client.wait_for_jobs();
-        let begin =
-            if self.swarm { op::BeginBackup::at().with("swarm", true) } else { op::BeginBackup::at() };
-        let BackupSnapshot { directory, snapshot, has_bucket, missing, volumes, swarm } =
-            jobs::follow(&self.node, BACKUP_JOB, client.ask(begin)).await?;
+        let begin = client.ask(op::BeginBackup::at().with("swarm", true));
+        let begun: BackupSnapshot = jobs::follow(&self.node, BACKUP_JOB, begin).await?;
         let mut _held = None;
-        if let Some(volumes) = &volumes {
+        if let Some(volumes) = &begun.volumes {
             let held = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;
             _held = Some(held.map_err(|error| Failure::failed(error.to_string()))?);
         }
-        let mut origin = Origin::new(disk, &data, &directory, snapshot);
-        if let Ok(origin) = &mut origin
-            && has_bucket
-        {
-            note_bucket(origin, missing);
-        }
-        let others = self.swarm.then(|| OtherMembers::read(swarm)).transpose();
+        let origin = origin_of(&data, &begun);
         // An error is ignored, because the snapshot is small and the next backup replaces it.
-        let _left_behind = remove_tree(disk, &directory);
-        let done = async { self.copy(origin?, volumes.as_ref(), others?, to).await }.await;
+        let _left_behind = remove_tree(disk, &begun.directory);
+        let of_members = begun.swarm.and_then(|swarm| swarm.volumes).unwrap_or_default();
+        let done = async { self.copy(origin?, &of_members, to).await }.await;
         // After an error, the node removes it.
-        let _left_behind = volumes.map(|volumes| remove_tree(disk, &volumes.directory));
+        let _left_behind = begun.volumes.map(|volumes| remove_tree(disk, &volumes.directory));
         // The node closes a connection that was idle during a long copy.
-        if let Ok(mut client) = AdminClient::connect(&data).await {
-            if !self.swarm {
-                lacking_of_swarm(&mut client).await.inspect(|text| output::note(text));
-            }
-            if done.is_ok() {
-                note_end(&mut client).await;
-            }
+        if done.is_ok()
+            && let Ok(mut client) = AdminClient::connect(&data).await
+        {
+            note_end(&mut client).await;
         }
         done
     }
@@ -204,27 +176,26 @@ impl Backup {
     async fn copy(
         &self,
         mut origin: Origin,
-        volumes: Option<&BackupVolumes>,
-        others: Option<OtherMembers>,
+        of_members: &[MemberVolume],
         place: &Path,
     ) -> Result<(), Failure> {
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        origin.volumes = volumes.map(|volumes| dockless_volume::backup::Origin {
-            directory: volumes.directory.clone(),
-            state: dockless_volume::backup::State::Newest,
-        });
-        let not_frozen = volumes.into_iter().flat_map(|volumes| volumes.left_out.clone());
-        origin.left_out.extend(not_frozen.map(|(item, error)| LeftOut { item, error }));
+        let (disk, data): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), self.node.data()?);
         let to = destination::open(&*disk, place, &origin)?;
         let blobs = origin.blobs(&*disk, to.path())?;
-        if let Some(others) = others {
-            Box::pin(others.fetch(&self.node.data()?, &mut origin, &to, self.quick)).await?;
+        let volumes_place = to.path().join(dockless_volume::DIRECTORY);
+        for volume in of_members {
+            let mut lender = node::Volume { data: &data, volume };
+            let names = (volume.label.as_str(), volume.name.as_str());
+            let added = origin.borrowed.add(&disk, &volumes_place, names, &mut lender, self.quick);
+            Box::pin(added).await.map_err(not_written(place))?;
         }
         self.store_retention(to.path()).map_err(not_written(place))?;
-        let progress = CopyBar::of(blobs.bytes().map_err(not_written(place))?);
-        let copied = origin.back_up(&disk, &blobs, &to, self.quick, move |bytes| progress.add(bytes));
-        let copied = copied.map_err(not_written(place))?;
-        let hint = "if a blob was deleted or still arriving, run the command again; otherwise push its image again or delete it, \
+        let (progress, quick) = (CopyBar::of(blobs.bytes().map_err(not_written(place))?), self.quick);
+        let back_up = move || origin.back_up(&disk, &blobs, &to, quick, move |bytes| progress.add(bytes));
+        // This thread drives the connections to the node meanwhile.
+        let copied = Runtime::real().blocking("copy to the backup", back_up).await;
+        let copied = copied.map_err(|lost| Failure::failed(lost.to_string()))?.map_err(not_written(place))?;
+        let hint = "correct what is named above, and run the command again; push a damaged image again or delete it, \
                     and restore or remove a damaged volume";
         report(&copied, place, self.node.json, hint)
     }

@@ -174,7 +174,7 @@ impl Fsck {
         let (mut report, mut buckets) = (Report::default(), Buckets::new(self.node.config.clone(), None));
         let progress = CopyBar::of(blobs.bytes().map_err(unlisted)?);
         for blob in blobs.sorted() {
-            let ListedBlob { digest, size, generation } = blob.map_err(unlisted)?;
+            let ListedBlob { digest, size, generation, .. } = blob.map_err(unlisted)?;
             let state = if origin.is_in_bucket(disk, &digest) {
                 progress.add(size);
                 report.count(buckets.look(&digest, size, generation).await?)

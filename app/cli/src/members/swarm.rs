@@ -91,7 +91,7 @@ struct Rotate {
 
 #[derive(Args)]
 struct Leave {
-    /// Leave even if some content of this node is not replicated to other members
+    /// Leave even if only this node has some images or volumes
     #[arg(long)]
     force: bool,
     #[command(flatten)]

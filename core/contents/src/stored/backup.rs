@@ -1,5 +1,5 @@
 //! Writes the metadata part of a backup: a snapshot of the *ledger*, which is the metadata database. The caller copies
-//! the blobs, unless they are stored in an object storage *bucket*.
+//! the blobs, also those in an object storage *bucket*.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -52,8 +52,8 @@ impl Stored {
     /// Writes a snapshot of the ledger into `directory` and returns the snapshot's log index. An older snapshot there
     /// is deleted.
     ///
-    /// If there is a bucket, the blobs that are missing from it are returned too, because the caller does not copy the
-    /// bucket. `added_blobs` are the blobs that the caller gets from other members.
+    /// If there is a bucket, the blobs that are missing from it are returned too. `added_blobs` are the blobs
+    /// that this node does not store.
     ///
     /// # Errors
     /// If the disk or the bucket fails, or the configured prefix in the bucket belongs to another registry.

@@ -170,6 +170,44 @@ async fn volumes_and_images_share_a_quota() {
     assert!(matches!(pushed, Err(dockless_registry::Error::QuotaExceeded(_))));
 }
 
+/// The volume `v` of another member. `on_request` may change it while it is copied.
+struct Member<'a, F>(&'a Engine, F);
+
+impl<F: AsyncFnMut(&str)> backup::Lender for Member<'_, F> {
+    async fn ask(&mut self, part: &str) -> Result<bytes::Bytes, String> {
+        self.1(part).await;
+        self.0.lend("borrower", "v", part).await.map(Into::into).map_err(|error| error.to_string())
+    }
+}
+
+#[tokio::test]
+async fn a_backup_has_the_volume_of_another_member_as_it_was_frozen() {
+    let registry = registry(dockless_registry::Settings::default());
+    let (_own_directory, own, _own_device) = node(&registry).await;
+    let (_directory, other, device) = node(&registry).await;
+    fill(&*device, 3).await.unwrap();
+    let (disk, backup) = (Runtime::real().disk, tempfile::tempdir().unwrap());
+    let place = backup.path().join("volumes");
+    let mut requests = Vec::new();
+    let mut member = Member(&other, async |part: &str| {
+        requests.push(part.to_owned());
+        if requests.len() == 2 {
+            device.zero(0, 4 * MIB).await.unwrap();
+            other.freeze_all().await.unwrap();
+        }
+    });
+    let mut borrowed = backup::Borrowed::default();
+    borrowed.add(&disk, &place, ("Host.lan 1a2b3c4d", "v"), &mut member, false).await.unwrap();
+    let origin =
+        Origin { directory: own.freeze_all().await.unwrap().directory.unwrap(), state: State::Newest };
+    let copied = backup::copy_with(&disk, Some(&origin), &borrowed, &place, false).unwrap();
+    assert_eq!((copied.volumes, copied.left_out), (2, Vec::new()));
+    let restored = engine(&registry, &backup, Vec::new()).await;
+    assert_eq!(sample(&restored, "v").await, [1, 2, 3, 0, 0]);
+    assert_eq!(sample(&restored, "v.host-lan-1a2b3c4d").await, [1, 2, 3, 4, 0]);
+    assert!(other.lend("borrower", "v", &requests[2]).await.is_err(), "the loan has ended");
+}
+
 #[tokio::test]
 async fn a_backup_has_a_volume_that_is_in_use_and_keeps_its_last_complete_state() {
     let registry = registry(dockless_registry::Settings::default());

@@ -8,7 +8,8 @@ use dockless_meta::NodeId;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    AnnouncedChange, AwaitedImage, BlobLink, Copies, Error, Freshness, LatestBuild, ListOf, Names, NamesError,
+    AnnouncedChange, AwaitedImage, BlobLink, Copies, Error, Freshness, LatestBuild, ListOf, Names,
+    NamesError, Survey,
 };
 use dockless_runtime::async_trait;
 
@@ -206,6 +207,17 @@ impl Names for Swarm {
             None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
             _ => Ok(Vec::new()),
         }
+    }
+
+    async fn survey(&self) -> Survey {
+        let Some(running) = self.connection.running() else {
+            let mut survey = Survey::default();
+            if self.connection.is_reconnecting() {
+                survey.left_out.push(("the other members".to_owned(), NamesError::Reconnecting.to_string()));
+            }
+            return survey;
+        };
+        running.survey().await
     }
 
     fn has_replica(&self, repository: &RepositoryName) -> bool {

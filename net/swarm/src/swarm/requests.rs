@@ -52,7 +52,7 @@ impl Swarm {
             let mut member = running.peers.discovery.member(node);
             // Wait until the member has described itself (`protocol` is 0 until then). Its permissions depend on the
             // description, so private content would otherwise look absent to a member that has just connected.
-            if running.peers.sharing.has_accounts()
+            let needs_description = running.peers.sharing.has_accounts()
                 && matches!(
                     request.path.as_str(),
                     "changes"
@@ -65,7 +65,9 @@ impl Swarm {
                         | "attempt"
                         | "tombstones"
                         | "vote"
-                )
+                );
+            let is_for_backup = matches!(request.path.as_str(), "inventory" | "volume");
+            if (needs_description || is_for_backup)
                 && member.as_ref().is_none_or(|member| member.protocol == 0)
             {
                 member = running.peers.discovery.reach(node).await;
@@ -208,6 +210,10 @@ impl Running {
             },
             // A new member asks whether it has received all replicas that it should hold.
             "share" if is_read => Ok(self.safety.on_share_request(member, request)),
+            "inventory" if is_read => self.answer_inventory(member.ok_or(Error::NameUnknown)?, request),
+            "volume" if is_read => {
+                Box::pin(self.lend_volume(member.ok_or(Error::NameUnknown)?, request)).await
+            }
             "progress" if is_read => self.answer_progress(member, request),
             "repositories" if is_read => self.shared_repositories(member, request).await,
             "copies" if is_post => Ok(self.replication.on_copy_request(*node, &request.body).await),

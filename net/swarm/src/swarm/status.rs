@@ -73,6 +73,8 @@ impl Swarm {
                         | SwarmError::Connected(_)
                         | SwarmError::Alone
                         | SwarmError::Merge(_)
+                        | SwarmError::KeepsVolume(_)
+                        | SwarmError::KeepsRepository(_)
                         | SwarmError::NotHandedOver(_) => StatusCode::CONFLICT,
                         _ => StatusCode::INTERNAL_SERVER_ERROR,
                     };
@@ -131,6 +133,11 @@ impl Swarm {
             Operation::ListSwarmMembers => Response::json(&SwarmMembers {
                 members: self.connection.running().map(|running| running.known_members()),
             }),
+            Operation::ReadMemberVolume => {
+                let running = self.connection.running().ok_or(SwarmError::Alone)?;
+                let Ok(member) = route.part("member").parse() else { return Ok(None) };
+                running.borrow_volume(&member, route.part("name"), route.part("part")).await
+            }
             Operation::ListTransfers => Response::json(&Transfers {
                 transfers: self.connection.running().ok_or(SwarmError::Alone)?.transfers(),
             }),
@@ -310,8 +317,7 @@ impl Running {
         self.peers.discovery.members().iter().map(shown).collect()
     }
 
-    /// Whether a backup of this node would contain the whole repository. A mirror of an upstream registry needs no
-    /// backup, so it counts as whole.
+    /// Whether this node stores the whole repository. The mirror of an upstream registry counts as whole.
     async fn has_whole(&self, repository: &RepositoryName) -> Result<bool, dockless_registry::Error> {
         let peers = &self.peers;
         let replicas = self.locator.replicas();

@@ -65,7 +65,7 @@ impl Swarm {
                 && running.locator.has_replica(name)
         };
         // Split the repositories that are pushed here and never copied. `unshared` has those that the configuration
-        // keeps on this node; only the others make it unsafe to switch off.
+        // keeps on this node.
         let (unreplicated, unshared): (Vec<_>, Vec<_>) = sharing
             .pushed_here()?
             .into_iter()
@@ -76,14 +76,16 @@ impl Swarm {
         let has_only_copy =
             census.account_holders == 0 && accounts.is_shared() && accounts.store.has_own_state()?;
         let accounts_copied = !census.lacks_accounts && !has_only_copy;
+        let volumes = running.volumes();
+        let keeps_content = !unreplicated.is_empty() || !unshared.is_empty() || !volumes.is_empty();
         Ok(SwarmSafety {
-            safe: waiting.is_empty() && accounts_copied && unreplicated.is_empty(),
+            safe: waiting.is_empty() && accounts_copied && !keeps_content,
             waiting: waiting.len(),
             repositories: waiting.into_iter().take(NAMED_MAX).map(on_other_members).collect(),
             accounts_copied,
             unreplicated: unreplicated.len(),
             unshared: unshared.len(),
-            volumes: running.volumes(),
+            volumes,
         })
     }
 }
@@ -97,6 +99,17 @@ fn on_other_members(entry: &UnderReplicated) -> ReplicaCount {
 }
 
 impl Running {
+    /// Fails if this node has content that it cannot hand over, however long it waits.
+    pub(crate) fn check_nothing_stays(&self) -> Result<(), SwarmError> {
+        if let Some(volume) = self.peers.registry.volumes().and_then(|volumes| volumes.sizes().pop()) {
+            return Err(SwarmError::KeepsVolume(volume.name));
+        }
+        match self.peers.sharing.unshared_here()?.pop() {
+            Some(repository) => Err(SwarmError::KeepsRepository(repository)),
+            None => Ok(()),
+        }
+    }
+
     /// The repository names of this node's volumes. A swarm replicates only the snapshots of a volume.
     pub(crate) fn volumes(&self) -> Vec<RepositoryName> {
         let volumes = self.peers.registry.volumes().map(|volumes| volumes.sizes()).unwrap_or_default();

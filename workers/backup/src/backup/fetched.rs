@@ -1,102 +1,61 @@
-//! Blobs of other members of a swarm, which the caller fetches into a backup before the rest is copied.
+//! Blobs of which the data directory has no sound file. The running node sends them: from its bucket, from other
+//! members, or from the storage of the registry that it replaces.
 
-use std::collections::{BTreeMap, HashSet};
 use std::io;
-use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::Path;
 
-use dockless_meta::snapshot::line::{Blob, Line};
-use dockless_oci::Digest;
 use dockless_oci::digest::Hasher;
-use dockless_runtime::disk::{create_dir_durable, remove_durable, rename_durable, write_all_at};
-use dockless_runtime::{Disk, DiskFile, OpenMode};
-use dockless_store::{DataDirectory, blob_path};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::disk::write_all_at;
+use dockless_runtime::{Disk, OpenMode};
 
-use super::{Origin, read_blob, unreadable};
-use crate::error::Error;
+use super::{CopyError, ListedBlob, write_atomically};
 
-impl Origin {
-    /// The blobs of the snapshot that neither the node nor the backup `to` has, each with one of its repositories.
-    /// `elsewhere` are those that the node has never had. With `quick`, files of the backup are only compared by size.
-    pub fn blobs_to_fetch(
-        &mut self,
-        disk: &dyn Disk,
-        to: &DataDirectory,
-        elsewhere: &HashSet<Digest>,
-        quick: bool,
-    ) -> Result<Vec<Blob>, Error> {
-        let (store, mut lacking) = (self.data.join("store"), BTreeMap::new());
-        let read = self.read_lines(&mut |line| {
-            if let Line::Blob(blob) = line
-                && (!self.has_bucket || elsewhere.contains(&blob.digest))
-                && !self.fetched.contains(&blob.digest)
-                && disk.stat(&blob_path(&store, &blob.digest)).is_err()
-            {
-                lacking.insert(blob.digest.clone(), blob);
-            }
-            Ok(ControlFlow::Continue(()))
-        });
-        read.map_err(unreadable)?;
-        let mut missing = Vec::new();
-        for (digest, blob) in lacking {
-            let path = blob_path(&to.store(), &digest);
-            let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == blob.size);
-            if has_size && (quick || read_blob(disk, &path, &digest, |_, _| Ok(())).is_ok()) {
-                self.fetched.insert(digest);
+/// The node that is backed up.
+pub trait RunningNode: Send + Sync {
+    /// Passes the unverified bytes of a blob to `take`, in order. The inner error says why the node did not send them
+    /// all. Blocks.
+    ///
+    /// # Errors
+    /// That of `take`.
+    fn send_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        take: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<Result<(), String>>;
+}
+
+/// Writes a blob to `to`, which gets its name only when it is verified.
+pub(super) fn fetch(
+    disk: &dyn Disk,
+    node: &dyn RunningNode,
+    blob: &ListedBlob,
+    to: &Path,
+    progress: impl Fn(u64),
+) -> Result<(), CopyError> {
+    let mut failure = String::new();
+    for repository in &blob.repositories {
+        let fetched = write_atomically(disk, to, OpenMode::CreateNew, |file| {
+            let (mut hasher, mut at) = (Hasher::new(blob.digest.algorithm()), 0);
+            let sent = node.send_blob(repository, &blob.digest, &mut |piece| {
+                write_all_at(file, piece, at)?;
+                hasher.update(piece);
+                at += piece.len() as u64;
+                progress(piece.len() as u64);
+                Ok(())
+            })?;
+            sent.map_err(CopyError::Origin)?;
+            if hasher.finish() == blob.digest {
+                Ok(())
             } else {
-                missing.push(blob);
+                Err(CopyError::Origin("it is damaged".to_owned()))
             }
+        });
+        match fetched {
+            Err(CopyError::Origin(why)) => failure = format!("{why} (a blob of {repository})"),
+            done => return done,
         }
-        Ok(missing)
     }
-}
-
-/// A blob that is being written into a backup. It gets its name only when it is verified.
-pub struct ArrivingBlob<'a> {
-    disk: &'a dyn Disk,
-    digest: Digest,
-    path: PathBuf,
-    file: std::sync::Arc<dyn DiskFile>,
-    hasher: Hasher,
-    size: u64,
-}
-
-impl<'a> ArrivingBlob<'a> {
-    /// Replaces what an interrupted backup has left of it.
-    pub fn begin(disk: &'a dyn Disk, to: &DataDirectory, digest: &Digest) -> io::Result<Self> {
-        let path = blob_path(&to.store(), digest);
-        if let Some(folder) = path.parent() {
-            create_dir_durable(disk, folder)?;
-        }
-        remove_durable(disk, &path.with_extension("new"))?;
-        let file = disk.open(&path.with_extension("new"), OpenMode::CreateNew)?;
-        Ok(Self {
-            disk,
-            digest: digest.clone(),
-            path,
-            file,
-            hasher: Hasher::new(digest.algorithm()),
-            size: 0,
-        })
-    }
-
-    /// Appends bytes.
-    pub fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        write_all_at(&*self.file, piece, self.size)?;
-        self.hasher.update(piece);
-        self.size += piece.len() as u64;
-        Ok(())
-    }
-
-    /// Keeps the file if it has all bytes of the blob, and returns whether it has.
-    pub fn finish(self) -> io::Result<bool> {
-        let unfinished = self.path.with_extension("new");
-        if self.hasher.finish() != self.digest {
-            self.disk.remove(&unfinished)?;
-            return Ok(false);
-        }
-        self.file.sync_data()?;
-        rename_durable(self.disk, &unfinished, &self.path)?;
-        Ok(true)
-    }
+    Err(CopyError::Origin(failure))
 }

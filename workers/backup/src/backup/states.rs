@@ -82,6 +82,8 @@ pub struct State {
     pub time_ms: u64,
     /// Whether that backup has left nothing out.
     pub complete: bool,
+    /// Whether an earlier release has left its blobs in the bucket.
+    pub needs_bucket: bool,
     /// The directory with its snapshot.
     #[serde(skip)]
     directory: PathBuf,
@@ -99,7 +101,8 @@ impl State {
         let mut states = Vec::new();
         for (time_ms, directory) in places {
             let complete = Incomplete::read(disk, &directory).map_err(unreadable)?.newest.is_empty();
-            states.push(Self { time_ms, complete, directory });
+            let needs_bucket = disk.stat(&directory.join(HAS_BUCKET)).is_ok();
+            states.push(Self { time_ms, complete, needs_bucket, directory });
         }
         Ok(states)
     }

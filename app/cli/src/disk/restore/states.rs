@@ -25,7 +25,11 @@ pub(super) fn print(backup: &Path, is_json: bool) -> Result<(), Failure> {
     let mut table = Table::new(&["DATE (UTC)", ">AGE", "NOTE"]);
     for state in states.iter().rev() {
         let age = output::elapsed(now_ms.saturating_sub(state.time_ms) / 1_000);
-        let note = if state.complete { "" } else { "incomplete" };
+        let note = match (state.complete, state.needs_bucket) {
+            (false, _) => "incomplete",
+            (true, true) => "its blobs are in the bucket, unless they were deleted there",
+            (true, false) => "",
+        };
         table.row(vec![shown(state.time_ms), age, note.to_owned()]);
     }
     output::text(&table.render())

@@ -20,8 +20,8 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 #[derive(Args)]
 #[command(after_help = "\
 Exits with 0 if members that answer now have all images, deletions and accounts
-of this node, with all replicas but its own. Check and switch off one machine
-at a time.
+of this node, with all replicas but its own. It fails while the node has a volume,
+or a repository that it does not share. Check and switch off one machine at a time.
 
 Example:
   dockless swarm safe --wait 10m && poweroff")]
@@ -40,7 +40,7 @@ impl Safe {
         let answer = loop {
             let answer: Received<SwarmSafety> =
                 self.node.connect().await?.ask(op::ShowSwarmSafety::at()).await?;
-            if answer.safe || answer.unreplicated > 0 || clock.monotonic() >= until {
+            if answer.safe || remedy_besides_waiting(&answer).is_some() || clock.monotonic() >= until {
                 break answer;
             }
             progress.begin(format!("waiting for replicas of {}", repositories(answer.waiting)));
@@ -51,12 +51,28 @@ impl Safe {
         if answer.safe {
             return Ok(());
         }
-        Err(Failure::failed("this machine must not be switched off").hint(if answer.unreplicated > 0 {
+        let hint = remedy_besides_waiting(&answer).unwrap_or(
+            "`--wait` waits for the replicas; start the members that `dockless swarm status` shows as away, or forget them",
+        );
+        Err(Failure::failed("this machine must not be switched off").hint(hint))
+    }
+}
+
+/// What to do about content that no other member will ever get; `None` if there is none.
+fn remedy_besides_waiting(answer: &SwarmSafety) -> Option<&'static str> {
+    if !answer.volumes.is_empty() {
+        Some(
+            "move each volume: `dockless volume snapshot` here, `volume clone` on another member, and `volume rm` here",
+        )
+    } else if answer.unshared > 0 {
+        Some("add the repositories to `swarm.share`, or copy them elsewhere and remove them here")
+    } else if answer.unreplicated > 0 {
+        Some(
             "with `swarm.copies = 1`, `dockless swarm leave` hands the images over; private ones need `dockless swarm merge` \
-             or `swarm.private`"
-        } else {
-            "`--wait` waits for the replicas; start the members that `dockless swarm status` shows as away, or forget them"
-        }))
+             or `swarm.private`",
+        )
+    } else {
+        None
     }
 }
 
