@@ -61,7 +61,7 @@ fn a_deletion_keeps_an_image_that_its_member_has_not_seen() {
 
 #[test]
 fn two_slow_clocks_do_not_correct_the_times_of_an_absent_member() {
-    play(swarm(3, 3), "", async |scene| {
+    play(swarm(3, 3), "swarm.acknowledge = 1\n", async |scene| {
         scene.push(2, APP, "v1", IMAGE).await;
         scene.wait(10).await;
         scene.group.inflict(2, Fault::Isolate);

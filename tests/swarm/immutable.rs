@@ -24,7 +24,7 @@ async fn a_member_without_the_rule_neither_moves_nor_deletes_an_immutable_tag() 
     careless.knows(2).await;
     let [release, mistake] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
     a.client().push_image("app", Some("v1"), &release).await;
-    b.client().put_manifest("app", "v1", &mistake.manifest).await.expect(409);
+    b.client().put_manifest("app", "v1", &mistake.manifest.with_foreign_blobs()).await.expect(409);
     careless.client().push_image("app", Some("v1"), &mistake).await;
     for deleted in [None, Some("v1"), Some(release.manifest.digest.as_str())] {
         if let Some(reference) = deleted {
