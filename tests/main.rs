@@ -59,6 +59,8 @@ mod pieces;
 #[cfg(test)]
 mod problems;
 #[cfg(test)]
+mod releases;
+#[cfg(test)]
 mod retention;
 #[cfg(test)]
 mod scans;

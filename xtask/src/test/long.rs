@@ -26,6 +26,9 @@ const WITH_CACHES: &str = "_behind_";
 /// The tests that are about a fault of the latest release.
 const SHORT_NAMES: &str = "names::earlier::";
 
+/// The step of a release that writes its fixture.
+const WRITE_FIXTURE: &str = "releases::write::";
+
 /// The tests that need an optimised build.
 const LOOKUPS: &str = "simulation::lookups_succeed_";
 
@@ -94,8 +97,9 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
 
 /// High counts of seeds and kills, and large swarms of processes.
 fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
-    let skipped =
-        [LOOKUPS, SEEDS, DENY, ARM64, UPGRADES, OLDEST, SHORT_NAMES].map(|name| ["--skip", name]).concat();
+    let skipped = [LOOKUPS, SEEDS, DENY, ARM64, UPGRADES, OLDEST, SHORT_NAMES, WRITE_FIXTURE]
+        .map(|name| ["--skip", name])
+        .concat();
     let filter = [&["--include-ignored"], &skipped[..], tests].concat();
     runner.run_selection(&Workspace::read(root)?.all(), Share::All, false, &filter)
 }
