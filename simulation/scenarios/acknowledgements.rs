@@ -69,6 +69,20 @@ fn a_push_waits_for_its_copy_across_a_slow_link() {
 }
 
 #[test]
+fn a_push_waits_for_its_copy_across_a_congested_line() {
+    // The pauses meet different moments of the heartbeats.
+    for pause in 30..36 {
+        play(swarm(2, 2), "", async move |scene| {
+            let image = scene.upload(100_000).await;
+            scene.group.queue_line(&[0]);
+            scene.wait(pause).await;
+            assert_eq!(scene.put_as(CRANE, "", &image).await.expect(201).header("warning"), None);
+            assert!(scene.group.host(1).has_files_of(&image), "after {pause} s");
+        });
+    }
+}
+
+#[test]
 fn containerd_is_answered_in_time_while_a_copy_takes_minutes() {
     play(Setup { bytes_per_second: 20_000, ..slow_swarm(2) }, "", async |scene| {
         let image = scene.upload(6_000_000).await;

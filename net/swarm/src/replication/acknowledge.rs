@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
-use dockless_peers::{LocalReplicas as _, Members};
+use dockless_peers::{GONE_AFTER, LocalReplicas as _, Members};
 use dockless_registry::{Copies, NamesError};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
@@ -100,6 +100,22 @@ impl Replication {
         }
     }
 
+    /// The storage members. If none answers in time, those count as reachable that still answer probes, because a
+    /// congested line lets requests time out too.
+    fn candidates_for_copy(&self) -> Members {
+        let mut members = self.locator.present();
+        if members.values().any(Member::is_reachable) {
+            return members;
+        }
+        for (node, member) in &mut members {
+            if self.peers.member(node).connected {
+                self.peers.probe(node);
+                member.connected = self.peers.silence(node) < GONE_AFTER;
+            }
+        }
+        members
+    }
+
     /// Waits until one other member confirms the changes up to `index`, or none that could is reachable.
     async fn await_second_copy(
         self: &Arc<Self>,
@@ -118,7 +134,7 @@ impl Replication {
             if !self.needs_replicas(repository) {
                 return Ok(Copies::Enough);
             }
-            let members = self.locator.present();
+            let members = self.candidates_for_copy();
             let mirrors = self.peers.mirrors_of(repository);
             self.replicate(repository, &members);
             let now = clock.monotonic();
