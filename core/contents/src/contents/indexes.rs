@@ -65,12 +65,18 @@ impl Contents {
         manifest: &'a Digest,
     ) -> BoxFuture<'a, Result<Option<TaggedIndex>, Error>> {
         Box::pin(async move {
-            let holders = self.holders.others(repository).await;
+            let names = self.holders.fetcher.names.0.as_ref();
+            let has_replica = names.is_none_or(|names| names.has_replica(repository));
+            let mut holders = self.holders.others(repository).await;
+            // The holders of a new repository may not be known yet.
+            if holders.is_empty() && !has_replica {
+                holders = self.holders.storage_members();
+            }
             let answers = join_all(holders.iter().map(|holder| {
                 self.holders.ask::<Vec<Digest>>(holder, (KIND, json!(manifest)), repository, ANSWER_WITHIN)
             }))
             .await;
-            if answers.iter().all(Result::is_err) && !self.holders.of(repository).await.is_empty() {
+            if !has_replica && !answers.is_empty() && answers.iter().all(Result::is_err) {
                 return Err(NamesError::ListersUnreachable.into());
             }
             let mut indexes = self.indexes.listing(repository, manifest)?;
