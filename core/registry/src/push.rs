@@ -273,8 +273,9 @@ impl Pusher {
         // out. In a cluster, `outlast_expiry` waits for the other nodes and restores the `repeated` tags.
         let is_mutable_object =
             |tag| is_object_tag(tag) && !self.local.settings().is_immutable(repository, tag);
-        let repeated =
-            self.local.repeated_tags(repository, &digest, if pushed_ms.is_none() { &tags } else { &[] })?;
+        // A push that may only create its tags repeats none, and must not undo their later deletion.
+        let may_repeat = pushed_ms.is_none() && put.only_if != Some(TagCondition::Absent);
+        let repeated = self.local.repeated_tags(repository, &digest, if may_repeat { &tags } else { &[] })?;
         let expiry_guard = if is_new { None } else { Some(self.local.expiry.read().await) };
         match pushed_ms {
             _ if !reservation.is_empty() => {
