@@ -31,6 +31,11 @@ impl Registry {
         self.fetcher.other_mirrors(repository)
     }
 
+    /// The name of another member of the cluster that mirrors the repository.
+    pub fn mirror_in_cluster(&self, repository: &RepositoryName) -> Option<String> {
+        self.local.membership()?.other_mirror(repository)
+    }
+
     /// Whether an upstream registry can probably send the repository's content, so that there is no need to wait for
     /// other sources.
     pub fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
@@ -101,9 +106,7 @@ impl Registry {
             String::new()
         } else if let Some(member) = self.other_mirrors(repository).first() {
             format!(" on the member {:.8}", member.to_string())
-        } else if let Some(member) =
-            self.local.membership().and_then(|cluster| cluster.other_mirror(repository))
-        {
+        } else if let Some(member) = self.mirror_in_cluster(repository) {
             format!(" on the member {member}")
         } else {
             return Ok(());

@@ -194,7 +194,7 @@ impl Node<'_> {
         let mut pushed = written_since(&view, name, since_ms)?;
         // Another member of the cluster may have made the repository as its cache.
         pushed.take_if(|repository| {
-            self.registry.is_some_and(|registry| registry.check_not_mirrored(repository).is_err())
+            self.registry.is_some_and(|registry| registry.mirror_in_cluster(repository).is_some())
         });
         Ok(pushed)
     }
