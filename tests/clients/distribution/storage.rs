@@ -266,7 +266,7 @@ fn a_bucket_keeps_old_and_new_images_without_a_volume() {
     contains_all(&site.curl("", "/v2/_catalog").ok(), &["team/app"]);
     let pushed = site.push_new("team/app:2", 2);
     let second = site.dockless("serve config.yml --listen 127.0.0.1:0 --data second").fails();
-    contains_all(&second, &["another node"]);
+    contains_all(&second, &["still runs on", "one node at a time"]);
     drop(node);
     // A job without the node's directory must leave the bucket to it.
     contains_all(&site.dockless("garbage-collect config.yml").fails(), &["no node has run"]);

@@ -82,6 +82,11 @@ fn a_manifest_gets_a_tag_in_another_repository() {
     post(json!({ "tag": "1", "from": "v1", "from_repository": "a/b" })).expect(200);
     post(json!({ "tag": "2", "digest": digest, "from_repository": "c" })).expect(200);
     node.ask("HEAD /v2/d/manifests/2").expect(200);
+    // The config of the other manifests is foreign, and so is not copied.
+    let config = json!({ "mediaType": "application/json", "digest": Digest::sha256(b"{}"), "size": 2 });
+    let stored = json!({ "schemaVersion": 2, "config": config, "layers": [] });
+    node.push_manifest("a/b", "v2", stored.to_string().as_bytes()).expect(201);
+    post(json!({ "tag": "4", "from": "v2", "from_repository": "a/b" })).expect(200);
     node.ask(&format!("HEAD /v2/d/blobs/{}", Digest::sha256(b"{}"))).expect(200);
     post(json!({ "tag": "3", "from": "v1", "from_repository": "none" }))
         .expect_error(404, "MANIFEST_UNKNOWN");
