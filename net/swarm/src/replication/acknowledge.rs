@@ -100,8 +100,8 @@ impl Replication {
         }
     }
 
-    /// The storage members. If none answers in time, those count as reachable that still answer probes, because a
-    /// congested line lets requests time out too.
+    /// The storage members. Requests also time out on a congested line, so if all members seem to be away, a member
+    /// that still answers probes counts as reachable.
     fn candidates_for_copy(&self) -> Members {
         let mut members = self.locator.present();
         if members.values().any(Member::is_reachable) {
