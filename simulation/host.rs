@@ -116,7 +116,7 @@ impl Host {
     fn settings(&self) -> Settings {
         let (ip, disk, file) = (self.name(), SimDisk::new(), Path::new("/dockless.toml"));
         let text = format!(
-            "http.plain_http = true\nstorage.reserve = '256KiB'\nswarm.listen = ['{ip}:5001']\n\
+            "access.trusted_network = true\nhttp.plain_http = true\nstorage.reserve = '256KiB'\nswarm.listen = ['{ip}:5001']\n\
              cluster.listen = ['{ip}:5002']\n{}",
             self.configuration.borrow()
         );

@@ -9,6 +9,7 @@ mod robots;
 mod routes;
 mod signature;
 mod site;
+mod strangers;
 mod volumes;
 mod workloads;
 

@@ -3,6 +3,7 @@
 mod attestations;
 mod network;
 mod prefetch;
+mod private;
 mod swarm;
 
 use std::path::Path;

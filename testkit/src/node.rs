@@ -109,7 +109,7 @@ impl TestNode {
             registry: registry.clone(),
             access: Arc::new(access),
             runtime: runtime.clone(),
-            settings: dockless_api::Settings::default(),
+            settings: dockless_api::Settings { open_to: dockless_api::OpenTo::Network, ..Default::default() },
             metrics,
             tls: None,
             facts: NodeFacts { version: "test".to_owned(), ..NodeFacts::default() },

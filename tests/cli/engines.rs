@@ -320,13 +320,50 @@ async fn no_spelling_of_a_name_bypasses_the_rules() {
     assert_eq!(listed["tags"][0]["tag"], "1", "{listed}");
 }
 
-#[test]
-fn a_public_node_warns_of_its_public_engine_images() {
+#[tokio::test]
+async fn other_machines_get_only_the_images_that_are_shared() {
     let engine = Fake::start(Behaviour::Normal);
-    let wide = format!("0.0.0.0:{}", free_port());
-    let node = node(&[&engine], &["--listen", &wide]);
-    let warned = node.stderr_line("with whatever secrets are in them");
-    assert!(warned.contains(&engine.address()) && warned.contains(&wide), "{warned}");
+    for (share, is_shared) in [(None, false), (Some("other/**"), false), (Some("app"), true)] {
+        let arguments = ["--trusted-network", "--engine", &engine.address()].map(str::to_owned).to_vec();
+        let environment =
+            Vec::from_iter(share.map(|share| ("DOCKLESS_ENGINE_SHARE".to_owned(), share.to_owned())));
+        let node = Process::start(&Options { arguments, environment, port: None });
+        let client = node.client();
+        let mut targets = ["/v2/app/manifests/1", "/v2/app/tags/list", "/api/v1/repositories/app/inspect/1"]
+            .map(str::to_owned)
+            .to_vec();
+        // What a local client has pulled must not reach others through a cache of the node.
+        if share != Some("other/**") {
+            let manifest = client.get("/v2/app/manifests/1").send().await.expect(200);
+            let config = format!("/v2/app/blobs/{}", manifest.json()["config"]["digest"].as_str().unwrap());
+            let _ = client.get(&config).send().await.expect(200);
+            targets.extend([
+                config,
+                format!("/v2/app/manifests/{}", manifest.header("docker-content-digest").unwrap()),
+            ]);
+        }
+        for (header, value) in [("x-forwarded-for", "192.0.2.7"), ("dockless-agent", "1")] {
+            for target in &targets {
+                let status = client.get(target).header(header, value).send().await.status;
+                assert_eq!(status, if is_shared { 200 } else { 404 }, "{target} with {share:?}");
+            }
+            for list in ["/v2/_catalog", "/api/v1/repositories", "/v1/search?q=app", "/"] {
+                let page = client
+                    .get(list)
+                    .header(header, value)
+                    .header("accept", "text/html")
+                    .send()
+                    .await
+                    .expect(200);
+                let text = String::from_utf8_lossy(&page.body).replace(r#""query":"app""#, "");
+                assert_eq!(
+                    text.contains(r#""app""#) || text.contains("/repositories/app"),
+                    is_shared,
+                    "{list}: {text}"
+                );
+            }
+        }
+    }
 }
 
 #[test]

@@ -42,7 +42,19 @@ fn an_upgraded_node_shows_its_steps_for_thirty_days() {
 }
 
 #[test]
-fn a_node_of_the_previous_release_gets_only_its_own_steps() {
+fn a_node_of_the_previous_release_learns_of_the_trusted_network() {
+    let mut node = Machine::new(Kind::Swarm).started();
+    node.stop();
+    std::fs::write(node.data().join("format"), "dockless data directory, format 1\ncreated by 0.4.0\n")
+        .unwrap();
+    let file = node.write("wide.toml", "listen = ['0.0.0.0:5000']");
+    let shown = node.run(&["config", "--config", &file]).expect(0).stdout;
+    assert!(shown.contains("up to 0.4.0") && shown.contains("`access.trusted_network = true`"), "{shown}");
+    assert!(!shown.contains("name them in `engine.share`") && !shown.contains("--stop-timeout"), "{shown}");
+}
+
+#[test]
+fn a_node_of_an_earlier_release_gets_only_its_own_steps() {
     let mut node = dockless_testkit::machine::swarm::member(1, None, &[], &[]);
     node.stop();
     std::fs::write(node.data().join("format"), "dockless data directory, format 1\ncreated by 0.3.0\n")

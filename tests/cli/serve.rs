@@ -137,15 +137,19 @@ async fn the_json_log_contains_request_ids() {
 }
 
 #[test]
-fn a_reachable_node_uses_tls_and_warns_about_open_access() {
+fn a_reachable_node_uses_tls_and_says_that_it_is_open() {
     let wide = format!("0.0.0.0:{}", free_port());
     let options = |further: &[&str]| Options {
-        arguments: [&["--listen", &wide], further].concat().into_iter().map(str::to_owned).collect(),
+        arguments: [&["--listen", &wide, "--trusted-network"], further]
+            .concat()
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
         ..Options::default()
     };
     let node = Process::start(&options(&[]));
     assert!(node.first_line().contains(&format!("https://{wide}")), "{}", node.first_line());
-    let warning = "may pull, push and delete everything";
+    let warning = "may pull, push and delete";
     assert!(node.stderr_line(warning).contains(&wide));
     drop(node);
     let node = Process::start(&options(&["--plain-http"]));

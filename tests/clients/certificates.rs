@@ -105,7 +105,7 @@ fn section_a_name_that_the_internet_cannot_reach() {
     machine.sandbox.write("node.toml", &blocks(PAGE, "A name that the internet cannot reach", "toml")[0]);
     machine.sandbox.write("dns-record", DNS_PROGRAM);
     let serve = |variables: &str| {
-        let command = "dockless serve --config node.toml --listen 192.168.77.3:5000";
+        let command = "dockless serve --config node.toml --listen 192.168.77.3:5000 --trusted-network";
         machine.serve(&format!("DOCKLESS_TLS_ACME_CA=pebble.crt {variables} {command}"));
     };
     serve("");
@@ -123,7 +123,7 @@ fn section_a_name_that_the_internet_cannot_reach() {
 #[test]
 fn a_browser_trusts_the_constrained_copy_for_its_host_alone() {
     let machine = Machine::new();
-    machine.serve("dockless serve --listen 0.0.0.0:5000");
+    machine.serve("dockless serve --listen 0.0.0.0:5000 --trusted-network");
     // Debian's script for Chromium fails without a file there.
     machine.run("mkdir /etc/chromium.d; touch /etc/chromium.d/none");
     let script = tools().join("console/browser.mjs");

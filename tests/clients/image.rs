@@ -10,6 +10,7 @@ use crate::inside::tool::{Tool, contains_all};
 use crate::inside::{Dockerd, DockerdOptions, PodmanService, Sandbox};
 
 /// The address of an engine whose socket the node finds by itself.
+const SHARING: &str = "--env DOCKLESS_ACCESS_TRUSTED_NETWORK=true --env DOCKLESS_ENGINE_SHARE=**";
 const ENGINE: &str = "unix:///var/run/docker.sock";
 
 /// The image written by `cargo xtask image`.
@@ -74,8 +75,14 @@ fn in_docker_the_container_serves_images_of_that_docker() {
     contains_all(&docker("load --input").arg(archive()).ok(), &["Loaded image: dockless:latest"]);
 
     let socket = format!("{}:/var/run/docker.sock", engine.host().trim_start_matches("unix://"));
-    let run =
-        |words: &str| docker("run --detach --publish 5000:5000 --volume").arg(&socket).words(words).ok();
+    let run = |words: &str| {
+        docker("run --detach --publish 5000:5000")
+            .words(SHARING)
+            .arg("--volume")
+            .arg(&socket)
+            .words(words)
+            .ok()
+    };
     run("--name node --read-only --health-interval 1s --volume dockless:/var/lib/dockless \
          --env DOCKLESS_TLS_NAMES=registry.lan dockless");
     wait("healthy", || docker("inspect --format {{.State.Health.Status}} node"));
@@ -144,7 +151,7 @@ fn in_podman_the_container_serves_images_of_that_podman() {
     let socket = format!("{}:/var/run/docker.sock", service.address().trim_start_matches("unix://"));
     let _running = Running(&sandbox, &network);
     let run = podman_there("run --detach --name node --network host --volume").arg(socket);
-    run.words("--volume dockless:/var/lib/dockless dockless").ok();
+    run.words(SHARING).words("--volume dockless:/var/lib/dockless dockless").ok();
     wait("healthy", || podman_there("exec node dockless healthcheck"));
 
     let image = "127.0.0.1:5000/app:1";

@@ -229,7 +229,9 @@ fn the_servers_keep_blobs_in_a_bucket() {
     let lab = Lab::of(2);
     // The bucket is on a node without users, which takes any key whose secret is the same text.
     let (dockless, endpoint) = (process::binary().display().to_string(), "http://10.88.0.1:5003");
-    let serve = format!("DOCKLESS_S3_LISTEN=0.0.0.0:5003 {dockless} serve --plain-http --data $WORK/s3");
+    let serve = format!(
+        "DOCKLESS_S3_LISTEN=0.0.0.0:5003 {dockless} serve --plain-http --trusted-network --data $WORK/s3"
+    );
     lab.run(0, &format!("{serve} >$WORK/s3.log 2>&1 &"));
     lab.until(0, &format!("curl -fsS -X PUT {endpoint}/images"));
     lab.documented(GUIDE, "Install", 1);

@@ -16,7 +16,7 @@ fn another_host_trusts_the_node_until_undone() {
     let network = Network::new();
     let port = dockless_testkit::process::free_port();
     let host = format!("{}:{port}", network.outside());
-    let arguments = vec!["--listen".to_owned(), host.clone()];
+    let arguments = vec!["--listen".to_owned(), host.clone(), "--trusted-network".to_owned()];
     let node = Node::with(&Options { arguments, ..Options::default() });
     let sandbox = Sandbox::new();
     let mut layout = Layout::new(sandbox.path("layout"));
@@ -76,7 +76,7 @@ fn another_host_trusts_the_node_until_undone() {
 fn a_certificate_with_another_fingerprint_is_rejected() {
     let network = Network::new();
     let host = format!("{}:{}", network.outside(), dockless_testkit::process::free_port());
-    let arguments = vec!["--listen".to_owned(), host.clone()];
+    let arguments = vec!["--listen".to_owned(), host.clone(), "--trusted-network".to_owned()];
     let _node = Node::with(&Options { arguments, ..Options::default() });
     let there = OtherHost { sandbox: Sandbox::new(), network, host };
     let wrong = "00".repeat(32);

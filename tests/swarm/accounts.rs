@@ -416,19 +416,42 @@ async fn ten_thousand_accounts_add_only_a_checksum_to_idle_traffic() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_member_serves_nothing_before_it_has_reached_its_swarm() {
+    let [mut first] = team(176).await;
+    let (password, image) = (first.add_user("alice"), ImageBuilder::new(1).build());
+    first.client().with_login("alice", &password).push_image("alice/app", Some("1"), &image).await;
+    first.stop();
+    let mut new = member(176, Some(first.port()), &[], &[]);
+    for _ in 0..2 {
+        let refusal = new.client().post("/v2/alice/app/blobs/uploads/").send().await.expect(503);
+        assert!(String::from_utf8_lossy(&refusal.body).contains("has not reached its swarm"), "{refusal:?}");
+        new.client().get("/readyz").send().await.expect(503);
+        assert!(new.ok("status").to_string().contains("has not reached its swarm"));
+        new.kill();
+        new.start();
+    }
+    first.start();
+    new.answers("/v2/", 401).await;
+    new.answers("/readyz", 200).await;
+    pull(&new.client().with_login("alice", &password), "alice/app", "1", &image).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pushes_before_the_first_contact_never_reach_a_swarm_with_logins() {
     let [mut first] = team(175).await;
     let (password, [hers, foreign]) =
         (first.add_user("alice"), [1, 2].map(|seed| ImageBuilder::new(seed).build()));
     first.client().with_login("alice", &password).push_image("alice/app", Some("1"), &hers).await;
     first.stop();
-    let new = member(175, Some(first.port()), &[], &[]);
+    // Without an address of a member, it may be the first.
+    let mut new = member(175, None, &[], &[]);
     for tag in ["1", "latest"] {
         new.client().push_image("alice/app", Some(tag), &foreign).await;
     }
-    new.process().problems().show("copies", "pulls", "has not learned its share").await;
-    assert!(new.ok("status").to_string().contains("has not reached"));
+    new.stop();
+    new.set("DOCKLESS_SWARM_BOOTSTRAP", &first.address);
     first.start();
+    new.start();
     new.answers("/v2/", 401).await;
     new.answers("/readyz", 200).await;
     new.process().problems().show("swarm", "warning", "withdrawn.local/alice/app").await;

@@ -5,6 +5,7 @@ pub(crate) mod engines;
 pub(crate) mod entrypoint;
 pub(crate) mod healthcheck;
 pub(crate) mod hold_mounts;
+mod packaged_file;
 pub(crate) mod pulls;
 pub(crate) mod serve;
 pub(crate) mod settings;

@@ -25,6 +25,8 @@ use crate::{ConfigError, Settings};
 /// What distribution's configuration says and no key of Dockless does. The default replaces nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Distribution {
+    /// Whether the node has its configuration or its storage, and so is as open to the network as it was.
+    pub is_replaced: bool,
     /// One for each of its keys that has no effect.
     pub warnings: Vec<String>,
     /// The keys of Dockless whose values come from it.

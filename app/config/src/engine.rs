@@ -19,15 +19,15 @@ pub(super) const ADDRESSES_VARIABLE: (&str, &str) = ("engine.addresses", "DOCKLE
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Engine {
-    /// The sockets of docker, podman or containerd, such as `unix:///var/run/docker.sock`. Everybody who may pull from
-    /// the node may pull the engines' images, as far as `engine.share` allows.
+    /// The sockets of docker, podman or containerd, such as `unix:///var/run/docker.sock`.
     #[schemars(with = "Vec<String>")]
     pub addresses: Vec<Address>,
-    /// Patterns of the repositories that are served, by the names under which `dockless ls` lists them: `*` matches any
-    /// text within one component, `**` matches any components. `[]` shares nothing.
-    #[schemars(with = "Vec<String>")]
-    #[serde(deserialize_with = "super::patterns::repositories")]
-    pub share: Vec<Pattern>,
+    /// Patterns of the repositories that are served, also to other machines, by the names under which `dockless ls` lists
+    /// them: `*` matches any text within one component, `**` matches any components. `[]` shares nothing. If not set:
+    /// all repositories, but only to clients on this machine's loopback addresses.
+    #[schemars(with = "Option<Vec<String>>")]
+    #[serde(deserialize_with = "given_patterns")]
+    pub share: Option<Vec<Pattern>>,
     /// Load pushed images into the engines too, whenever a push sets a tag. A push to this node succeeds when
     /// the engines have the image. An engine that is down gets it later. If off, engines are only read.
     pub load: bool,
@@ -43,10 +43,13 @@ pub struct Address(pub EngineAddress);
 
 impl Default for Engine {
     fn default() -> Self {
-        let everything = Pattern::parse("**").expect("two stars are a pattern");
         // About twenty large images. Layers that can be read in place are not cached.
-        Self { addresses: Vec::new(), share: vec![everything], load: false, spool_bytes_max: Size(20 << 30) }
+        Self { addresses: Vec::new(), share: None, load: false, spool_bytes_max: Size(20 << 30) }
     }
+}
+
+fn given_patterns<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Pattern>>, D::Error> {
+    super::patterns::repositories(deserializer).map(Some)
 }
 
 impl Engine {

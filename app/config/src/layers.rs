@@ -63,6 +63,10 @@ impl Layers<'_> {
         let chosen = [&self.overrides, &of_image, &translation.keys, &self.file]
             .map(|keys| keys.get("data")?.as_str());
         let chosen = chosen.into_iter().flatten().next().map(PathBuf::from);
+        let has_its_storage = container.as_ref().is_some_and(|container| {
+            container.is_used(&root) || chosen.as_ref().is_some_and(|data| data.starts_with(&root))
+        });
+        translation.rest.is_replaced = values.is_given || has_its_storage;
         if let (Some(container), Some(data)) = (&container, chosen) {
             if let Some(original) = container.original_of(&root, &data) {
                 translation.rest.read_only_data = Some(original);

@@ -34,6 +34,7 @@ pub(crate) mod scan;
 mod secret;
 pub mod settings;
 pub mod shared;
+mod stated;
 mod swarm;
 pub mod sync;
 mod telemetry;
@@ -149,8 +150,10 @@ impl Settings {
             distribution: sources.distribution,
             environment: sources.environment,
         };
-        environment::check_empty(sources.environment, &layers.own(), sources.file.is_some())?;
+        let own = layers.own();
+        environment::check_empty(sources.environment, &own, sources.file.is_some())?;
         let mut settings = layers.into_settings(disk)?;
+        settings.stated = stated::Stated::of(&own, sources.file.is_some());
         settings.adopt_guest_token(disk);
         settings.adopt_servers_of_token(disk);
         settings.check()?;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dockless_api::OpenTo;
 use dockless_engines::{EngineSettings, Share};
 use dockless_oci::hex;
 use dockless_registry::access::{GroupRules, KEY_BYTES};
@@ -90,10 +91,11 @@ impl Settings {
 
     /// The settings of each engine; `spool` is a directory for it, by its address.
     pub fn engines(&self, spool: impl Fn(&str) -> PathBuf) -> Vec<EngineSettings> {
-        let share = match self.engine.share.as_slice() {
-            [] => Share::None,
-            patterns if patterns.iter().any(|pattern| pattern.as_str() == "**") => Share::All,
-            patterns => Share::Patterns(patterns.to_vec()),
+        let share = match self.engine.share.as_deref() {
+            None => Share::WithinMachine,
+            Some([]) => Share::None,
+            Some(patterns) if patterns.iter().any(|pattern| pattern.as_str() == "**") => Share::All,
+            Some(patterns) => Share::Patterns(patterns.to_vec()),
         };
         let of = |address: &Address| EngineSettings {
             address: address.0.clone(),
@@ -154,6 +156,7 @@ impl Settings {
             connections_max: self.limits.connections_max,
             via: None,
             protocols: self.protocols.into(),
+            open_to: self.open_to(),
             // A container cannot tell its own machine from others.
             plain_without_logins: self.is_in_image,
             barred: self.distribution.barred(),
@@ -161,6 +164,18 @@ impl Settings {
             basic_realm: self.distribution.basic_realm.clone(),
             title_case_headers: self.replaces_distribution(),
             debug_metrics_path: self.distribution.debug_metrics_path.clone(),
+        }
+    }
+
+    /// Whom the node serves while it has no logins.
+    pub fn open_to(&self) -> OpenTo {
+        let is_open_at_public_name = self.access.open && !self.tls.domains.is_empty();
+        if self.access.trusted_network || is_open_at_public_name {
+            OpenTo::Network
+        } else if self.distribution.is_replaced {
+            OpenTo::ClientsOfDistribution
+        } else {
+            OpenTo::Machine
         }
     }
 

@@ -8,10 +8,11 @@ use super::keys::{self, Key, Kind, Section};
 use super::settings::Settings;
 
 /// Which flag of `dockless serve` sets which key; a test compares it with the flags.
-pub const FLAGS: [(&str, &str); 17] = [
+pub const FLAGS: [(&str, &str); 18] = [
     ("access.accounts", "--accounts"),
     ("access.htpasswd", "--htpasswd"),
     ("access.open", "--open"),
+    ("access.trusted_network", "--trusted-network"),
     ("agent.servers", "--agent-of"),
     ("agent.token", "--join"),
     ("cluster.token", "--join"),
@@ -29,10 +30,11 @@ pub const FLAGS: [(&str, &str); 17] = [
 ];
 
 /// The keys that most people need, and what for.
-const COMMON_KEYS: [(&str, &str); 20] = [
+const COMMON_KEYS: [(&str, &str); 21] = [
     ("listen", "let other machines reach the node"),
     ("data", "choose where it stores everything"),
     ("access.accounts", "require logins"),
+    ("access.trusted_network", "serve other machines without logins"),
     ("tls.domains", "get a certificate for a public name"),
     ("tls.certificate", "use a certificate of your own"),
     ("tls.key", "give the key of that certificate"),
@@ -70,7 +72,7 @@ const INTRODUCTION: &str = "
 
 Later places override earlier ones:
 
-1. one TOML file, named by `--config FILE` or `DOCKLESS_CONFIG`;
+1. one TOML file, named by `--config FILE` or `DOCKLESS_CONFIG`; otherwise `/etc/dockless/dockless.toml`, for a node in its data directory or in `/var/lib/dockless`;
 2. the environment: `DOCKLESS_` and the key in capitals, dots as underscores (lists separated by commas);
 3. flags of `dockless serve`.
 

@@ -45,7 +45,7 @@ pub struct Settings {
     pub admin_socket: Option<PathBuf>,
     /// The addresses to listen on: `ADDR:PORT` or `unix:PATH`. If empty: `127.0.0.1:5000` and `[::1]:5000`, and with
     /// `tls.domains` also port 443 of all addresses. Loopback addresses accept plain HTTP and TLS on the same port. Other addresses accept only TLS, unless `http.plain_http`
-    /// is set, or the node runs in the container image without logins. Unix sockets accept only plain HTTP; the umask decides who may connect. Sockets that systemd opened for
+    /// is set, or the node runs in the container image without logins. They need logins, or `access.trusted_network`. Unix sockets accept only plain HTTP; the umask decides who may connect. Sockets that systemd opened for
     /// the node are used, too.
     pub listen: Vec<String>,
     /// Refuse all pushes and deletions. Pulls still work.
@@ -64,8 +64,8 @@ pub struct Settings {
     /// trust`).
     pub tls: Tls,
     /// Authentication and access rules. A node needs logins if it has `access.accounts`, `access.htpasswd` or
-    /// `access.token`, or if its swarm or cluster has users. Otherwise everybody who can reach it may pull, push and
-    /// delete.
+    /// `access.token`, or if its swarm or cluster has users. Without logins, it serves only its own machine, unless
+    /// `access.trusted_network` is set.
     pub access: Access,
     /// A provider of OpenID Connect, where users can log in to the web console. Needs `access.accounts`.
     pub openid: OpenId,
@@ -126,6 +126,9 @@ pub struct Settings {
     /// Whether the node runs in the container image.
     #[serde(skip)]
     pub is_in_image: bool,
+    /// What the user has written down.
+    #[serde(skip)]
+    pub stated: crate::stated::Stated,
 }
 
 /// Logs, written to standard error.
@@ -264,14 +267,17 @@ pub struct Access {
     /// Whether users, organisations, tokens and public repositories are managed by the node itself, with `dockless user` and
     /// the like. If on, all users must log in, except for public repositories.
     pub accounts: bool,
-    /// Start without logins although this data directory had them. Everybody may then pull, push and delete everything
-    /// in it. Needed only once, but at each start of a node with `tls.domains`.
+    /// Start without logins although this data directory had them. Every client that the node serves may then pull, push
+    /// and delete its images. Needed only once, but at each start of a node with `tls.domains`.
     pub open: bool,
+    /// Serve other machines without logins, directly or through a proxy: every client that reaches the node may then
+    /// pull, push and delete its images. Has no effect on a node with logins.
+    pub trusted_network: bool,
     /// Users who may manage the node and its accounts from other machines, beside those that `dockless user` made
     /// administrators.
     pub administrators: Vec<String>,
-    /// Which users may do what in which repositories. Without rules, every user in `access.htpasswd` may do everything.
-    /// With rules, only what one of them grants is allowed.
+    /// Which users may do what in which repositories. With rules, only what one of them grants is allowed, also after the
+    /// last one was removed. In a registry that has never had any, every user in `access.htpasswd` may do everything.
     pub rules: Vec<Rule>,
     /// Platforms such as GitHub Actions, GitLab and Kubernetes, whose OpenID Connect tokens a robot can accept as its
     /// password; see `docs/guides/ci.md`.
@@ -498,6 +504,7 @@ impl Default for Access {
             htpasswd: None,
             accounts: access.accounts,
             open: false,
+            trusted_network: false,
             administrators: access.administrators,
             rules: Vec::new(),
             issuers: Vec::new(),

@@ -361,7 +361,7 @@ fn what_is_shared_follows_the_patterns() {
         assert_eq!(engines[0].spool_bytes_max, 20 << 30);
         engines[0].share.clone()
     };
-    assert_eq!(shared(""), Share::All);
+    assert_eq!(shared(""), Share::WithinMachine);
     assert_eq!(shared("engine.share = ['team/**', '**']"), Share::All);
     assert_eq!(shared("engine.share = []"), Share::None);
     let team = shared("engine.share = ['team/**']");

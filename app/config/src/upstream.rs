@@ -40,8 +40,8 @@ pub struct Upstream {
     /// a repository applies; `username` is the fallback. Credential helpers (`credHelpers`, `credsStore`) are run
     /// as docker runs them.
     pub(crate) auth_file: Option<PathBuf>,
-    /// Whether all members of a swarm may read cached repositories that the registry denies to anonymous clients.
-    /// Otherwise these count as private, see `swarm.private`. An agent then serves them to all its clients, without
+    /// Whether cached repositories that the registry denies to anonymous clients count as public ones: wildcards then
+    /// publish them, and all members of a swarm may read them (see `swarm.private`). An agent then serves them to all its clients, without
     /// checking each client's permission at the registry.
     #[serde(default)]
     pub share_private: bool,

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_agent::{Agent, Asker, Chunks, Location, REVALIDATION_TIMEOUT, Registries, SendError};
-use dockless_api::BUCKETS_PREFIX;
 use dockless_config::failure::Failure;
 use dockless_engines::Engine;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -194,7 +193,8 @@ impl Registries for AgentRegistries {
         self.servers.as_ref()?;
         let name = context.repository.as_str();
         // Plain text must not reach the disk.
-        let is_kept = !name.starts_with(DECRYPTED_PREFIX) && !name.starts_with(BUCKETS_PREFIX);
+        let is_kept =
+            !name.starts_with(DECRYPTED_PREFIX) && !dockless_registry::access::Namespace::holds_data(name);
         let copy = RepositoryName::parse(&format!("{CLUSTER}/{name}")).ok().filter(|_| is_kept);
         Some(Location::Cluster { copy })
     }

@@ -281,7 +281,6 @@ impl Services {
         let (access, unsaved_key) = access::open(runtime, settings, directory).await?;
         let access = Arc::new(access);
         access.register(metrics);
-        let own_hosts = engines::own_hosts(&*runtime.disk, settings, bound);
         let (swarm, members) = swarm::open(runtime, settings, directory, &access, metrics);
         let beside = swarm::beside(runtime, settings)?;
         let via = format!("1.1 dockless-{}", hex_id(&*runtime.entropy, 8));
@@ -294,7 +293,7 @@ impl Services {
             .chain(ndn.clone().map(|ndn| ndn as Arc<dyn Source>))
             .chain(agent.iter().flat_map(AgentParts::sources))
             .collect();
-        let opened = open_registry(context, &access, &swarm, others, &own_hosts, unsaved_key, &via);
+        let opened = open_registry(context, &access, &swarm, others, bound, unsaved_key, &via);
         let ((registry, engines, cluster, live, succession), tls) =
             tokio::try_join!(opened, certificates::open(runtime, settings, directory))?;
         agent.iter().for_each(|agent| agent.attach(&registry));
@@ -420,7 +419,7 @@ async fn open_registry(
     access: &Arc<Access>,
     swarm: &Arc<Swarm>,
     others: Vec<Arc<dyn Source>>,
-    own_hosts: &[String],
+    bound: &[Bound],
     unsaved_key: Option<UnsavedKey>,
     via: &str,
 ) -> Result<
@@ -440,7 +439,8 @@ async fn open_registry(
         Some(changes) => changes.clone(),
         None => cluster.ledger(),
     });
-    let opened = settings::Opened::new(context, ledger.clone(), access, unsaved_key, via).await?;
+    let exposure = protection::Exposure::of(settings, bound);
+    let opened = settings::Opened::new(context, ledger.clone(), access, unsaved_key, via, exposure).await?;
     let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;
     let last_snapshot = bucket::start(context, &blobs.buckets, &cluster, access, changes.as_ref())?;
     let old_registry =
@@ -453,7 +453,8 @@ async fn open_registry(
     access.connect(Arc::new(LedgerAccounts(ledger.clone())));
     // The clients of an agent have no names here. They were checked before a source is asked.
     let of_engines = if settings.agent.is_on() { Arc::new(Access::anonymous()) } else { access.clone() };
-    let engines = engines::open(runtime, settings, directory, &of_engines, metrics, own_hosts);
+    let own_hosts = engines::own_hosts(&*runtime.disk, settings, bound);
+    let engines = engines::open(runtime, settings, directory, &of_engines, metrics, &own_hosts);
     let registry = InternalRegistry::new(Parts {
         ledger: ledger.clone(),
         blobs: blobs.clone(),

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use dockless_api::OpenTo;
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
-use dockless_registry::access::{Access, Principal};
+use dockless_oci::RepositoryName;
+use dockless_registry::access::{Access, Action, Credentials};
 use dockless_runtime::Runtime;
 use dockless_tls::Certificates;
 use serde::Serialize;
@@ -105,19 +107,19 @@ impl Listening {
                 "other machines accept this node after `dockless trust HOST:PORT` there"
             );
         }
+        if !self.engines.is_empty() && settings.engine.share.is_none() && !settings.agent.is_on() {
+            tracing::info!(
+                "only clients on loopback get the images of {}; `engine.share` names those that others get too",
+                self.engines.join(", ")
+            );
+        }
         if !login {
             if settings.is_in_image && !settings.http.plain_http {
                 tracing::info!("the node answers plain HTTP too, as long as it has no logins");
             }
-            tracing::warn!(
-                "everybody who reaches {addresses} may pull, push and delete everything on this node; \
-                 add `--accounts` to make them log in"
-            );
-            if !self.engines.is_empty() && !settings.engine.share.is_empty() {
-                tracing::warn!(
-                    "that includes the images of {}, with whatever secrets are in them: everybody who reaches \
-                     {addresses} may pull those that `engine.share` names",
-                    self.engines.join(", ")
+            if settings.open_to() != OpenTo::Machine {
+                tracing::info!(
+                    "this node has no logins: every client that reaches {addresses} may pull, push and delete"
                 );
             }
         } else if settings.http.plain_http {
@@ -133,9 +135,16 @@ impl Listening {
     }
 
     /// Says why docker will not use this node as its mirror. docker itself says nothing.
-    pub(super) fn explain_private_hub(settings: &Settings, access: &Access) {
-        let is_public = || access.may_pull(&Principal::Anonymous, "docker.io/library/alpine");
-        if !settings.agent.is_on() && access.has_mirrored("docker.io") && !is_public() {
+    pub(super) async fn explain_private_hub(settings: &Settings, access: &Access) {
+        if settings.agent.is_on() || !access.has_mirrored("docker.io") {
+            return;
+        }
+        let (Ok(nobody), Ok(name)) =
+            (access.authenticate(Credentials::None).await, RepositoryName::parse("docker.io/library/alpine"))
+        else {
+            return;
+        };
+        if !nobody.is_entitled(&name, Action::Pull) && !nobody.awaits_upstream(&name) {
             tracing::info!(
                 "docker cannot log in to a mirror, and goes to Docker Hub instead; `dockless public add 'docker.io/**'`, \
                  or a rule for `anonymous`, lets it use this cache"

@@ -12,7 +12,7 @@ use dockless_ndn::{
     DIRECTORY_DEFAULT, LIMITS_DEFAULT, MTU_DEFAULT, NdnSource, NdnSourceSettings, Node, NodeParts, Producer,
     ProducerSettings, RouterSettings, Uplink, UplinkSettings, listen, pair,
 };
-use dockless_registry::access::Access;
+use dockless_registry::access::{Access, Namespace};
 use dockless_registry::{Principal, Registry, Source};
 use dockless_runtime::{Runtime, ShutdownTrigger, shutdown};
 use dockless_swarm::Swarm;
@@ -83,10 +83,17 @@ pub(super) async fn serve(
         return Ok(stop);
     };
     let (access, patterns) = (access.clone(), settings.ndn.serve.clone());
+    let caches = registry.private_caches();
     let is_served = move |repository: &str| {
+        let is_named = patterns.iter().any(|pattern| pattern.as_str() == repository);
+        let is_private_cache = || caches.upgrade().is_none_or(|caches| caches.is_private(repository));
+        let is_volume_without_login =
+            !access.required() && Namespace::of(repository) == Some(Namespace::Volumes);
         patterns.iter().any(|pattern| pattern.matches(repository))
             && catch_up.is_done()
             && access.may_pull(&Principal::Anonymous, repository)
+            && !is_volume_without_login
+            && (is_named || !is_private_cache())
     };
     let parts = NodeParts::new(runtime.clone(), registry.with_sources(engines), Box::new(is_served));
     let of_producer = ProducerSettings { parts_max: PARTS_MAX, ..ProducerSettings::new(prefix.clone()) };

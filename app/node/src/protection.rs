@@ -3,6 +3,8 @@
 //! The record is the file `keys/protection`, with one setting on each line. Backups and the snapshots in a
 //! bucket contain it, but not the configuration. Nothing else decides whether a node may run without logins.
 
+mod exposure;
+
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -11,6 +13,8 @@ use dockless_config::failure::Failure;
 use dockless_registry::access::TOKEN_KEY_FILE;
 use dockless_runtime::Disk;
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+
+pub(super) use self::exposure::Exposure;
 
 const FILE: &str = "protection";
 
@@ -25,6 +29,15 @@ const LOGINS_IN_LEDGER: &str = "settings/access.accounts";
 
 /// The line of a registry that was restored from a snapshot without a record.
 const UNKNOWN: &str = "unknown";
+
+/// The line of a registry that was restored, and has not started since.
+const RESTORED: &str = "restored";
+
+/// The line that records that the configuration has access rules.
+const RULES: &str = "access.rules";
+
+/// The line that records that it had some. Its password file then grants nothing by itself.
+const FORMER_RULES: &str = "former access.rules";
 
 /// The line that records that the node is a guest.
 const GUEST: &str = "--swarm-token dlg1-…";
@@ -55,7 +68,7 @@ const PROTECTIONS: [Protection; 8] = [
         is_set: |settings| settings.agent.is_on() && !settings.agent.is_guest(),
     },
     Protection { key: GUEST, is_login: true, is_set: |settings| settings.agent.is_guest() },
-    Protection { key: "access.rules", is_login: false, is_set: |settings| !settings.access.rules.is_empty() },
+    Protection { key: RULES, is_login: false, is_set: |settings| !settings.access.rules.is_empty() },
     Protection {
         key: "tags.immutable",
         is_login: false,
@@ -82,6 +95,8 @@ pub(super) struct Present<'a> {
     pub(super) has_logins: bool,
     /// Whether the ledger has accounts of users.
     pub(super) has_users: bool,
+    /// Whether the configuration of another member of the cluster makes clients log in.
+    pub(super) members_have_logins: bool,
 }
 
 impl LastProtection {
@@ -100,7 +115,59 @@ impl LastProtection {
     pub(super) fn restore(disk: &dyn Disk, keys: &Path, text: Option<String>) -> io::Result<()> {
         let text = text.unwrap_or_else(|| format!("{UNKNOWN}\n"));
         create_dir_durable(disk, keys)?;
-        write_file_durable(disk, &keys.join(FILE), text.as_bytes(), true)
+        write_file_durable(disk, &keys.join(FILE), format!("{text}{RESTORED}\n").as_bytes(), true)
+    }
+
+    /// Notes that the record has come from a backup.
+    pub(super) fn mark_restored(disk: &dyn Disk, keys: &Path) -> Result<(), Failure> {
+        Self::restore(disk, keys, Some(Self::read(disk, keys)?.text))
+            .map_err(|error| Failure::failed(format!("cannot write to `{}`: {error}", keys.display())))
+    }
+
+    fn was_set(&self, key: &str) -> bool {
+        self.text.lines().any(|line| line == key)
+    }
+
+    /// Whether the last configuration made clients log in.
+    pub(super) fn had_logins(&self) -> bool {
+        PROTECTIONS.iter().any(|one| one.is_login && self.was_set(one.key))
+    }
+
+    /// Whether the configuration has access rules, or has had some.
+    pub(super) fn has_had_rules(&self) -> bool {
+        self.was_set(RULES) || self.was_set(FORMER_RULES)
+    }
+
+    /// Refuses a start that lacks a protection of the last one, unless the operator has removed it: by editing the node's
+    /// configuration file, or by giving its key an empty value. After a restore, the file may be another one.
+    pub(super) fn check_nothing_is_missing(&self, file: &Settings, shared: &Settings) -> Result<(), Failure> {
+        let is_restored = self.was_set(RESTORED);
+        if file.stated.has_file && !is_restored {
+            return Ok(());
+        }
+        let mut missing = Vec::new();
+        for one in PROTECTIONS.iter().filter(|one| self.was_set(one.key)) {
+            let empty_value = match one.key {
+                "access.accounts" if is_restored && !file.access.open => "false",
+                RULES if file.access.open => continue,
+                _ if !one.is_login => "[]",
+                _ => continue,
+            };
+            if !(one.is_set)(file) && !(one.is_set)(shared) && !file.stated.has(one.key) {
+                missing.push((one.key, empty_value));
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let keys = Vec::from_iter(missing.iter().map(|(key, _)| format!("`{key}`"))).join(", ");
+        let variable = |(key, value): &(&str, &str)| {
+            format!("DOCKLESS_{}={value}", key.to_uppercase().replace('.', "_"))
+        };
+        let variables = Vec::from_iter(missing.iter().map(variable)).join(" ");
+        Err(Failure::usage(format!("this data directory was last used with {keys}, which this start lacks")).hint(format!(
+            "give the node's configuration with `--config FILE`; to go on without that protection, start once with {variables}"
+        )))
     }
 
     /// The text for a snapshot. The file lags behind on a full disk, so the node says whether it `has_logins`.
@@ -109,12 +176,12 @@ impl LastProtection {
         kept.chain(has_logins.then_some(LOGINS_IN_LEDGER)).flat_map(|line| [line, "\n"]).collect()
     }
 
-    /// Compares the protection with the recorded one, warns of what was lost, and takes note of the present one.
+    /// Compares the protection with the recorded one, and takes note of the present one.
     ///
     /// # Errors
     /// The data directory had logins or the node has a public name, the settings have none, and `access.open` is not set.
     pub(super) fn update(&mut self, disk: &dyn Disk, now: &Present<'_>) -> Result<(), Failure> {
-        let Present { file, shared, has_logins, has_users } = *now;
+        let Present { file, shared, has_logins, has_users, members_have_logins } = *now;
         // Neither the ledger nor an earlier start can decide this.
         if !has_logins
             && !file.access.open
@@ -125,7 +192,7 @@ impl LastProtection {
             ))
             .hint("add `--accounts` or `--htpasswd FILE`; to run without logins, add `--open`"));
         }
-        let was_set = |key: &str| self.text.lines().any(|line| line == key);
+        let was_set = |key: &str| self.was_set(key);
         let (present, absent): (Vec<_>, Vec<_>) = PROTECTIONS.iter().partition(|one| (one.is_set)(file));
         let lost: Vec<_> =
             absent.into_iter().filter(|one| was_set(one.key) && !(one.is_set)(shared)).collect();
@@ -148,6 +215,11 @@ impl LastProtection {
             if has_users {
                 return Err(refusal("has accounts"));
             }
+            if members_have_logins {
+                return Err(refusal(
+                    "is that of a cluster whose members have a password file or a token server",
+                ));
+            }
             if was_set(LOGINS_IN_LEDGER) || disk.stat(&self.keys.join(TOKEN_KEY_FILE)).is_ok() {
                 return Err(refusal("was used with logins"));
             }
@@ -156,12 +228,12 @@ impl LastProtection {
             }
         }
         if !lost.is_empty() {
-            tracing::warn!(
-                "the last start had {lost_keys}, and this one does not: that protection no longer applies"
-            );
+            tracing::info!("the last start had {lost_keys}, which the configuration no longer has");
         }
         let by_ledger = (has_logins && !file.has_logins()).then_some(LOGINS_IN_LEDGER);
-        let lines = present.iter().map(|one| one.key).chain(by_ledger).chain(is_opened.then_some(OPEN));
+        let has_lost_rules = has_logins && self.has_had_rules() && file.access.rules.is_empty();
+        let notes = [by_ledger, is_opened.then_some(OPEN), has_lost_rules.then_some(FORMER_RULES)];
+        let lines = present.iter().map(|one| one.key).chain(notes.into_iter().flatten());
         let updated: String = lines.flat_map(|key| [key, "\n"]).collect();
         self.is_saved &= updated == self.text;
         self.text = updated;

@@ -21,7 +21,7 @@ const SHOWN_FOR_MS: u64 = 30 * 24 * 3_600_000;
 const FIRST_RELEASE: &str = "0.2.0";
 
 /// The releases with steps for their upgrade, newest first.
-const EARLIER_RELEASES: [&str; 2] = ["0.3.0", FIRST_RELEASE];
+const EARLIER_RELEASES: [&str; 3] = ["0.4.0", "0.3.0", FIRST_RELEASE];
 
 /// The development builds, which called themselves 0.1.0, newest first, each with a file that it was the first to create.
 const DEVELOPMENT_BUILDS: [(&str, &str); 3] =

@@ -89,6 +89,14 @@ fn finish<'a>(
     })
 }
 
+/// Notes that a data directory has come from a backup, so that its first start demands the protection that it had.
+///
+/// # Errors
+/// If the disk fails.
+pub fn mark_restored(disk: &dyn dockless_runtime::Disk, data: &DataDirectory) -> Result<(), Failure> {
+    LastProtection::mark_restored(disk, &data.keys())
+}
+
 /// Whether the ledger in `directory` has no images, accounts, settings or swarm, as after a start on a new disk.
 ///
 /// # Errors

@@ -93,7 +93,7 @@ impl Api {
         let _unavailable = services.live.clone().refresh().await;
         let joined = swarm::start(context, services, &listening.urls).await?;
         listening.warn(settings, access.required(), tls.as_deref());
-        Listening::explain_private_hub(settings, access);
+        Listening::explain_private_hub(settings, access).await;
         if access.required() && access.has_anonymous_writes() && !settings.tls.domains.is_empty() {
             tracing::warn!(
                 "this node has a public name, and a rule of `access.rules` lets `anonymous` change images"

@@ -5,6 +5,7 @@ mod change;
 mod connections;
 mod effects;
 mod loaded;
+mod marks;
 mod restrictions;
 mod rule_states;
 mod state;
@@ -37,7 +38,7 @@ use self::accepted::{AcceptedUpstreams, Node};
 use self::loaded::{Loaded, Loader};
 use self::state::{InForce, Stored};
 use super::access::UnsavedKey;
-use super::protection::{LastProtection, Present};
+use super::protection::{Exposure, LastProtection, Present};
 use super::workers::Workers;
 use super::{Context, failed};
 
@@ -49,6 +50,9 @@ const RECHECK_EVERY: Duration = Duration::from_millis(500);
 
 const APART: &str = "the settings in the ledger apply on this node only, because it does not share the accounts of its \
                      swarm; `dockless swarm merge` changes that";
+
+const NO_RULE_LEFT: &str = "the registry has had access rules, but this node has none, so the users of its password \
+                            file may do nothing: add a rule to `access.rules`";
 
 /// The most members that a message names.
 const NAMED_MAX: usize = 10;
@@ -64,6 +68,7 @@ struct State {
     stored: Stored,
     in_force: InForce,
     record: LastProtection,
+    exposure: Option<Exposure>,
     accepted: AcceptedUpstreams,
     unsaved_key: Option<UnsavedKey>,
 }
@@ -73,8 +78,28 @@ impl State {
     fn check_protection(&mut self, runtime: &Runtime) -> Result<(), Failure> {
         let InForce { file, shared, settings, .. } = &self.in_force;
         let (has_logins, has_users) = (settings.has_logins(), self.stored.has_users);
-        let present = Present { file: &file.settings, shared: &shared.settings, has_logins, has_users };
-        self.record.update(&*runtime.disk, &present)
+        let (file, shared, marks) = (&file.settings, &shared.settings, self.stored.marks);
+        let present = Present { file, shared, has_logins, has_users, members_have_logins: marks.logins };
+        self.record.update(&*runtime.disk, &present)?;
+        self.in_force.file_had_rules = self.record.has_had_rules() || marks.rules;
+        Ok(())
+    }
+
+    /// Fails if the node would start with less protection than its data had, or be open to other machines.
+    fn check_start(&mut self, runtime: &Runtime, ledger: &dyn Ledger) -> Result<(), Failure> {
+        let InForce { file, shared, settings, .. } = &self.in_force;
+        if settings.has_logins() || !self.record.had_logins() || file.settings.access.open {
+            self.record.check_nothing_is_missing(&file.settings, &shared.settings)?;
+        }
+        self.check_protection(runtime)?;
+        let settings = &self.in_force.settings;
+        // It may get its logins from the other members, and until then serves only its own machine.
+        let is_new_member = settings.has_join_token()
+            && !ledger.view().and_then(|view| view.totals()).is_ok_and(|totals| totals.repositories > 0);
+        match &self.exposure {
+            Some(exposure) if !settings.has_logins() && !is_new_member => Err(exposure.refusal()),
+            _ => Ok(()),
+        }
     }
 
     fn save_protection(&mut self, runtime: &Runtime) {
@@ -94,6 +119,7 @@ impl Opened {
         access: &Access,
         unsaved_key: Option<UnsavedKey>,
         via: &str,
+        exposure: Option<Exposure>,
     ) -> Result<Self, Failure> {
         let Context { runtime, settings, metrics, directory, .. } = context;
         let stored = read(&*ledger, settings).map_err(failed("cannot read the accounts"))?;
@@ -106,8 +132,8 @@ impl Opened {
             let in_force = InForce::new(&loader, file, shared, Some(&alone));
             let record = LastProtection::read(&*within.disk, &keys)?;
             let accepted = AcceptedUpstreams::read(&*within.disk, &keys)?;
-            let mut state = State { stored, in_force, record, accepted, unsaved_key };
-            state.check_protection(&within)?;
+            let mut state = State { stored, in_force, record, exposure, accepted, unsaved_key };
+            state.check_start(&within, &*ledger)?;
             state.save_protection(&within);
             // Before the registry gets its upstreams. The first swap reports the problems.
             let node = Node { runtime: &within, ledger: &*ledger, registry: None, has_other_members: false };
@@ -163,6 +189,7 @@ impl Opened {
         live.announce(context.settings, self.rules_hash);
         live.swap(&mut live.state.try_lock().expect("nobody else has the settings yet"));
         runtime.spawn("follow the settings", live.clone().follow());
+        runtime.spawn("tell the members about protections", live.clone().keep_marks());
         runtime.spawn(
             "watch the accounts",
             crate::access::watch_accounts(
@@ -329,8 +356,8 @@ impl LiveSettings {
             state.in_force.settings.access.accounts = true;
             let problem = if state.in_force.settings.tls.domains.is_empty() {
                 "this node needs logins because its data had them, but no setting says so, and it would not start \
-                 again: set `access.accounts = true`, or else `access.open = true`, with `dockless settings apply` or in \
-                 its configuration"
+                 again: give it the password file of the other members, or set `access.accounts = true`, or else \
+                 `access.open = true`, with `dockless settings apply` or in its configuration"
             } else {
                 "this node needs logins because it has `tls.domains`, but no setting says so, and it would not start \
                  again: set `access.accounts = true`"
@@ -338,7 +365,14 @@ impl LiveSettings {
             problems.push(problem.to_owned());
         }
         let in_force = &state.in_force;
-        self.access.replace(in_force.access_rules());
+        if !in_force.settings.has_logins() {
+            problems.extend(state.exposure.as_ref().map(Exposure::problem));
+        }
+        let access = &in_force.settings.access;
+        if in_force.has_lost_rules() && access.htpasswd.is_some() && !access.accounts {
+            problems.push(NO_RULE_LEFT.to_owned());
+        }
+        self.access.replace(in_force.access_rules().with_private_caches(self.registry.private_caches()));
         let decryption = self.registry.settings().decryption.clone();
         self.registry
             .replace_settings(dockless_registry::Settings { decryption, ..in_force.registry(&self.data) });

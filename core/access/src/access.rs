@@ -261,11 +261,10 @@ impl Access {
     /// Whether `principal` may pull from a repository, regardless of token scopes. Used by image sources, which may
     /// know the repository by a different name than the request.
     pub fn may_pull(&self, principal: &Principal, repository: &str) -> bool {
-        let user = match principal {
-            Principal::Owner => return true,
-            Principal::Anonymous => None,
-            Principal::User(name) => Some(name.as_ref()),
-        };
+        if *principal == Principal::Owner {
+            return true;
+        }
+        let user = principal.user();
         let Some(guard) = self.guard() else { return true };
         // Allow a user whom only the external token server knows. That server has already authorised the repository
         // name in the request, and it knows no other name for the repository.

@@ -17,18 +17,31 @@ use crate::scope::{Actions, Resource, Scope};
 /// The party on whose behalf content is requested from this node or from another source of images.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Principal {
-    /// Anybody who reaches the node.
+    /// A client on this machine without a login, or another member, which gets only what was offered to it.
     Anonymous,
-    /// A user of this node, by name.
+    /// A user on this machine, by name.
     User(Arc<str>),
+    /// A client on another machine or behind a proxy, with its user if it has logged in.
+    Remote(Option<Arc<str>>),
     /// The operator, who uses the admin socket, or the node itself. No rule applies.
     Owner,
+}
+
+impl Principal {
+    /// The name of the user who has logged in.
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Self::User(name) | Self::Remote(Some(name)) => Some(name),
+            Self::Anonymous | Self::Remote(None) | Self::Owner => None,
+        }
+    }
 }
 
 /// Maximum number of public repositories that a listing looks up one by one. Beyond that, reading all names is faster.
 const PREFIXES_MAX: usize = 50;
 
 static OPEN: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(Policy::open()));
+static WITHOUT_LOGINS: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(Policy::without_logins()));
 static PULL_ONLY: LazyLock<Arc<Policy>> = LazyLock::new(|| Arc::new(Policy::pull_only()));
 
 /// An authenticated caller. For one request only, because rights may change.
@@ -52,6 +65,7 @@ pub struct Caller {
     token: Option<Arc<TokenGrant>>,
     pub(super) origin: Origin,
     address: Option<std::net::IpAddr>,
+    is_remote: bool,
     /// The actions that the node denies to everybody except its operator.
     barred: Actions,
 }
@@ -118,8 +132,13 @@ impl TokenGrant {
 }
 
 impl Caller {
-    /// The caller on a node without access control. This caller may do everything.
+    /// The caller on a node without access control. This caller may do everything, except with volumes.
     pub fn anonymous() -> Self {
+        Self::new(None, WITHOUT_LOGINS.clone())
+    }
+
+    /// Another member, whose permission has been checked already.
+    pub fn member() -> Self {
         Self::new(None, OPEN.clone())
     }
 
@@ -160,6 +179,12 @@ impl Caller {
         Self { address, ..self }
     }
 
+    /// Sets whether the client is on another machine, or behind a proxy.
+    #[must_use]
+    pub fn on_other_machine(self, is_remote: bool) -> Self {
+        Self { is_remote, ..self }
+    }
+
     /// Denies these actions to the caller, whatever the rules say. Has no effect on the operator.
     #[must_use]
     pub fn without(self, barred: Actions) -> Self {
@@ -192,6 +217,7 @@ impl Caller {
             public,
             login,
             address: None,
+            is_remote: false,
             barred: Actions::NONE,
             token: None,
             origin: Origin::default(),
@@ -252,10 +278,9 @@ impl Caller {
         if self.is_withheld(repository) || self.is_barred(action) {
             return false;
         }
-        let is_open_to_all =
-            self.public.allows(repository, action) || self.policy.allows(None, repository, action);
-        if is_open_to_all {
-            return true;
+        if self.is_open_to_all(repository, action) {
+            return !self.is_private_despite_wildcard(repository, action)
+                || self.has_own_right_by_name(repository, action);
         }
         let allows = |policy: &Policy| policy.allows(self.user(), repository, action);
         if !self.login_limit().is_none_or(allows) {
@@ -264,13 +289,33 @@ impl Caller {
         self.administrator || allows(&self.policy) || self.account.as_deref().is_some_and(allows)
     }
 
+    fn is_open_to_all(&self, repository: &str, action: Action) -> bool {
+        self.public.allows(repository, action) || self.policy.allows(None, repository, action)
+    }
+
+    /// Whether a repository that [is open to all](Caller::is_open_to_all) is so only by a wildcard, and may have come with
+    /// the node's login at an upstream.
+    fn is_private_despite_wildcard(&self, repository: &str, action: Action) -> bool {
+        let is_published =
+            matches!(action, Action::Pull | Action::Catalog) && self.public.names.contains(repository);
+        !is_published && self.policy.keeps_private(repository, action)
+    }
+
+    /// Whether the caller could pull from a cached repository if its upstream confirmed that it is public.
+    pub fn awaits_upstream(&self, repository: &RepositoryName) -> bool {
+        self.is_open_to_all(repository.as_str(), Action::Pull) && !self.is_entitled(repository, Action::Pull)
+    }
+
     /// As [`Caller::is_entitled`], but ignores the permissions that everybody has.
     pub fn has_own_right(&self, repository: &RepositoryName, action: Action) -> bool {
+        self.has_own_right_by_name(repository.as_str(), action)
+    }
+
+    fn has_own_right_by_name(&self, repository: &str, action: Action) -> bool {
         let Some(user) = self.user() else { return false };
         if self.owner {
             return true;
         }
-        let repository = repository.as_str();
         let allows = |policy: &Policy| policy.allows_login(user, repository, action);
         let is_granted =
             self.administrator || allows(&self.policy) || self.account.as_deref().is_some_and(allows);
@@ -380,6 +425,9 @@ impl Caller {
     pub fn principal(&self) -> Principal {
         if self.owner {
             return Principal::Owner;
+        }
+        if self.is_remote {
+            return Principal::Remote(self.user.clone());
         }
         self.user.clone().map_or(Principal::Anonymous, Principal::User)
     }

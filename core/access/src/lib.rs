@@ -55,6 +55,7 @@ pub use namespace::{Namespace, RuleKind};
 pub use openid::{BegunLogin, IdentityProvider, NameProof, ProvenUser, ProviderError};
 pub use pattern::{PATTERN_BYTES_MAX, Pattern, PatternError};
 pub use policy::{ANONYMOUS, AUTHENTICATED, Action, Policy, PolicyError, RULES_MAX, Rule};
+pub use public::PrivateCaches;
 pub use rows::groups::GroupRules;
 pub use rows::record::{Grant, Identity, Organisation, Permission, Role, Team, Token, User, Workload};
 pub use rows::store::{AccountStore, RowChange, RowError, Rows};

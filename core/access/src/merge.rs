@@ -60,12 +60,12 @@ const RULES: &str = "settings/access.rules/";
 
 /// The key of an access rule that grants nothing.
 ///
-/// Without any rule, the users of a password file could do everything. Concurrent removals can leave no rule, although
-/// no single writer removed the last one. This row exists only in that case.
-const FALLBACK_RULE: &str = "settings/access.rules/fallback";
+/// Without any rule, the users of a password file could do everything. This row exists while a registry that had
+/// rules has none, because the last one was removed or concurrent removals have left none.
+pub const FALLBACK_RULE: &str = "settings/access.rules/fallback";
 
 /// The text of the fallback rule. It matches nobody, because no user name contains a colon.
-const FALLBACK_RULE_TEXT: &str =
+pub const FALLBACK_RULE_TEXT: &str =
     r#"{"version":1,"value":{"users":[":"],"repositories":["none"],"actions":["pull"]}}"#;
 
 /// Whether the members of a swarm share the row with this key.

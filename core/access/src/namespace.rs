@@ -74,6 +74,11 @@ impl Namespace {
         Self::ALL.into_iter().find(|namespace| repository.starts_with(namespace.prefix()))
     }
 
+    /// Whether a repository has the data of applications instead of images: a volume or a bucket.
+    pub fn holds_data(repository: &str) -> bool {
+        matches!(Self::of(repository), Some(Self::Volumes | Self::Buckets))
+    }
+
     /// The reserved namespace that is called `name`, if there is one. `name` has no slash, like the name of an account.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|namespace| namespace.prefix().strip_suffix('/') == Some(name))

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::namespace::{Namespace, RuleKind};
 use super::pattern::Pattern;
+use super::public::CacheCheck;
 
 /// The maximum number of rules. Each request checks all rules, and a thousand take about ten microseconds.
 pub const RULES_MAX: usize = 1_000;
@@ -57,6 +58,13 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// A rule that grants nothing, because no user has a colon in the name. With it, the users of a password file need
+    /// rules too.
+    pub fn for_nobody() -> Self {
+        let repositories = vec![Pattern::parse("none").expect("a name is a pattern")];
+        Self { users: vec![":".to_owned()], repositories, actions: vec![Action::Pull] }
+    }
+
     /// Whether the rule applies to this user; `None` is a caller without credentials.
     fn includes(&self, user: Option<&str>) -> bool {
         self.users.iter().any(|name| match (name.as_str(), user) {
@@ -103,15 +111,23 @@ pub enum PolicyError {
 }
 
 /// A list of valid rules.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Policy {
     rules: Vec<Rule>,
+    caches: Option<CacheCheck>,
 }
 
 impl Policy {
     /// Everybody may do everything: no access control.
     pub fn open() -> Self {
         Self::of_all(ANONYMOUS, &Action::ALL)
+    }
+
+    /// Everybody may do everything, except with volumes: their files belong to the users of containers.
+    pub(super) fn without_logins() -> Self {
+        let mut policy = Self::open();
+        policy.rules[0].repositories.retain(|pattern| *pattern != Namespace::Volumes.pattern());
+        policy
     }
 
     /// Everybody may pull everything, and do nothing else.
@@ -131,12 +147,24 @@ impl Policy {
         let repositories =
             std::iter::once(everything).chain(Namespace::ALL.map(Namespace::pattern)).collect();
         let rule = Rule { users: vec![user.to_owned()], repositories, actions: actions.to_vec() };
-        Self { rules: vec![rule] }
+        Self::of_rules(vec![rule])
     }
 
     /// Creates a policy from internally generated rules, without validating them.
     pub(super) fn of_rules(rules: Vec<Rule>) -> Self {
-        Self { rules }
+        Self { rules, caches: None }
+    }
+
+    /// The same rules, whose wildcards publish no private cache.
+    pub(super) fn with_caches(&self, caches: CacheCheck) -> Self {
+        Self { rules: self.rules.clone(), caches: Some(caches) }
+    }
+
+    /// Whether a repository is a private cache, and no rule for `anonymous` spells out its name.
+    pub(super) fn keeps_private(&self, repository: &str, action: Action) -> bool {
+        let Some(caches) = &self.caches else { return false };
+        let is_named = self.patterns(None, action).any(|pattern| pattern.as_str() == repository);
+        !is_named && caches.upgrade().is_none_or(|caches| caches.is_private(repository))
     }
 
     /// Creates a policy. Without rules, nobody may do anything.
@@ -154,7 +182,7 @@ impl Policy {
                 return Err(PolicyError::Empty { number, member });
             }
         }
-        Ok(Self { rules })
+        Ok(Self::of_rules(rules))
     }
 
     /// Whether `user` (`None`: no credentials) may do `action` in `repository`.
@@ -268,6 +296,14 @@ mod tests {
             check(&Policy::open(), None, repository, &Action::ALL);
             check(&Policy::authenticated(), Some("alice"), repository, &Action::ALL);
         }
+    }
+
+    #[test]
+    fn without_logins_everything_is_open_but_volumes() {
+        for repository in ["a/b", "volumes", "s3/photos", "library/alpine"] {
+            check(&Policy::without_logins(), None, repository, &Action::ALL);
+        }
+        check(&Policy::without_logins(), None, "volumes/db", &[]);
     }
 
     #[test]

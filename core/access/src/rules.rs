@@ -1,6 +1,6 @@
 //! The part of access control that can be replaced while the node runs.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 
@@ -8,6 +8,7 @@ use crate::error::OpenError;
 use crate::ldap::Ldap;
 use crate::openid::IdentityProvider;
 use crate::policy::{Action, Policy, Rule};
+use crate::public::PrivateCaches;
 use crate::rows::groups::GroupRules;
 use crate::rows::record::User;
 use crate::settings::Settings;
@@ -60,6 +61,18 @@ impl AccessRules {
             provider: None,
             ldap: None,
         }
+    }
+
+    /// Keeps wildcards from publishing what `caches` calls private.
+    #[must_use]
+    pub fn with_private_caches(self, caches: Weak<dyn PrivateCaches>) -> Self {
+        let account_policy = Arc::new(self.account_policy.with_caches(caches.clone()));
+        let policy = if Arc::ptr_eq(&self.policy, &self.account_policy) {
+            account_policy.clone()
+        } else {
+            Arc::new(self.policy.with_caches(caches))
+        };
+        Self { policy, account_policy, ..self }
     }
 
     /// Lets users log in at a provider as well. Their accounts are made at the first login, if the settings allow that.

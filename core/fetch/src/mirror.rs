@@ -99,11 +99,12 @@ impl Mirror {
     ///
     /// If the list changes, `announce` is called with the names of all sources before any new source is used.
     pub fn replace_upstreams(&self, upstreams: &[Arc<dyn Source>], announce: impl FnOnce(&[String])) {
-        if self.fetcher.sources.replace(upstreams, announce) {
+        let have_changed = self.fetcher.sources.replace(upstreams, announce);
+        if have_changed {
             // Forget the cached answers: they came from another address, or were given for other credentials.
             self.known.store(Arc::new(Lru::new(CHECKS_MAX)));
-            self.fetcher.visibilities.forget();
         }
+        self.fetcher.visibilities.on_upstreams(have_changed);
     }
 
     /// The cached outcome for `key`, unless it has expired.

@@ -483,8 +483,18 @@ pub trait Upstream: Send + Sync {
         false
     }
 
-    /// Whether the registry shows a manifest to callers without credentials.
-    async fn is_public(&self, repository: &RepositoryName, manifest: &Digest) -> Result<bool, SourceError>;
+    /// Whether the operator has declared the registry's private repositories public on this node.
+    fn shares_private(&self) -> bool {
+        false
+    }
+
+    /// Whether the registry shows a manifest to callers without credentials. With `None`, any sign of the repository
+    /// counts.
+    async fn is_public(
+        &self,
+        repository: &RepositoryName,
+        manifest: Option<&Reference>,
+    ) -> Result<bool, SourceError>;
 }
 
 /// The repository of an upstream registry that a client means.

@@ -137,6 +137,13 @@ impl Sources {
         upstreams.map(|tracked| tracked.traits.label.clone()).collect()
     }
 
+    /// The names of the mirrored registries whose content may need this node's login.
+    pub(crate) fn upstreams_with_login(&self) -> Vec<String> {
+        let mut sources = self.all().to_vec();
+        sources.retain(|tracked| tracked.source.upstream().is_some_and(|upstream| upstream.may_be_private()));
+        sources.iter().map(|tracked| tracked.traits.label.clone()).collect()
+    }
+
     /// The names of the sources, in their order.
     pub fn labels(&self) -> Vec<String> {
         self.list.load().iter().map(|tracked| tracked.traits.label.clone()).collect()

@@ -1,15 +1,21 @@
-//! Finds out which mirrored repositories can only be read with the credentials of this node. The swarm (the group of
-//! nodes that this node shares images with) treats those repositories as private.
+//! Finds out which cached repositories can only be read with the credentials of this node. No wildcard publishes them,
+//! and the swarm (the group of nodes that this node shares images with) treats them as private.
 //!
 //! Many nodes log in only for a higher rate limit, so the registry is asked whether it shows a repository to anonymous
-//! callers too. The repository counts as private until the registry has confirmed anonymous access.
+//! callers too. The repository counts as private until the registry has confirmed that. The ledger has the answer before
+//! it has the repository's first manifest, so the answer outlasts restarts, outages, and the removal of the login or of
+//! the upstream.
+
+mod rows;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use dockless_local::LocalStorage;
-use dockless_oci::{Digest, RepositoryName};
+use dockless_access::PrivateCaches;
+use dockless_local::{Error, LocalStorage};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{Lru, SingleFlight, timeout};
 use futures_util::FutureExt as _;
 use tokio::sync::Semaphore;
@@ -17,7 +23,7 @@ use tokio::sync::Semaphore;
 use crate::source::Source;
 use crate::sources::Sources;
 
-/// The maximum number of remembered answers, about 150 bytes each.
+/// The maximum number of remembered answers, about 250 bytes each.
 const REPOSITORIES_MAX: usize = 20_000;
 
 /// The minimum time between two checks of a repository, so that the manifests of one pull cause only one check.
@@ -30,51 +36,121 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// each repository.
 const BACKGROUND_MAX: usize = 4;
 
+/// The pause before the cache is reviewed again after that failed, as on a full disk or without a quorum.
+const REVIEW_AGAIN_AFTER: Duration = Duration::from_secs(30);
+
 /// The answers of upstream registries to anonymous requests.
 pub struct Visibilities {
     local: Arc<LocalStorage>,
     sources: Arc<Sources>,
-    known: ArcSwap<Lru<RepositoryName, Visibility>>,
-    under_way: SingleFlight<RepositoryName, ()>,
+    checks: ArcSwap<Lru<RepositoryName, Check>>,
+    under_way: SingleFlight<(RepositoryName, Option<Reference>), ()>,
     background: Arc<Semaphore>,
+    was_reviewed: AtomicBool,
 }
 
-#[derive(Clone, Copy)]
-struct Visibility {
+/// The latest check of a repository.
+#[derive(Clone)]
+struct Check {
     /// `None` if the registry has never answered.
     is_public: Option<bool>,
-    checked_at: Duration,
+    manifest: Option<Reference>,
+    at: Duration,
 }
 
 impl Visibilities {
-    /// Clears the cached answers.
-    pub(crate) fn forget(&self) {
-        self.known.store(Arc::new(Lru::new(REPOSITORIES_MAX)));
-    }
-
     pub(crate) fn new(local: Arc<LocalStorage>, sources: Arc<Sources>) -> Self {
-        let known = ArcSwap::from_pointee(Lru::new(REPOSITORIES_MAX));
-        let background = Arc::new(Semaphore::new(BACKGROUND_MAX));
-        Self { local, sources, known, under_way: SingleFlight::default(), background }
+        Self {
+            local,
+            sources,
+            checks: ArcSwap::from_pointee(Lru::new(REPOSITORIES_MAX)),
+            under_way: SingleFlight::default(),
+            background: Arc::new(Semaphore::new(BACKGROUND_MAX)),
+            was_reviewed: AtomicBool::new(false),
+        }
     }
 
+    /// Called whenever the upstreams are set. If they `have_changed`, the answers in memory came from another address or
+    /// for other credentials.
+    pub(crate) fn on_upstreams(self: &Arc<Self>, have_changed: bool) {
+        if have_changed {
+            self.checks.store(Arc::new(Lru::new(REPOSITORIES_MAX)));
+        }
+        if self.was_reviewed.swap(true, Ordering::Relaxed) && !have_changed {
+            return;
+        }
+        let names = self.sources.upstreams_with_login();
+        if names.is_empty() {
+            return;
+        }
+        let (this, clock) = (Arc::downgrade(self), self.local.runtime.clock.clone());
+        self.local.runtime.spawn("review the visibility of the cache", async move {
+            while let Some(this) = this.upgrade() {
+                let Err(error) = this.review(&names).await else { return };
+                tracing::debug!(%error, "recording which cached repositories came with a login failed; retrying");
+                drop(this);
+                clock.sleep(REVIEW_AGAIN_AFTER).await;
+            }
+        });
+    }
+
+    /// Records and checks the repositories below these upstreams that have no row. They were cached before the upstream
+    /// had a login, or by a release that kept no rows.
+    async fn review(self: &Arc<Self>, upstreams: &[String]) -> Result<(), Error> {
+        let (local, upstreams) = (self.local.clone(), upstreams.to_vec());
+        let search = move || rows::unrecorded(&local.view()?, &upstreams);
+        let unrecorded = self.local.runtime.blocking("find cached repositories", search).await??;
+        for repository in &unrecorded {
+            rows::write(&self.local, repository, self.is_public(repository) == Some(true)).await?;
+        }
+        for repository in &unrecorded {
+            self.check(repository, None).await;
+        }
+        Ok(())
+    }
+
+    /// What the registry has last said. If the ledger cannot be read, the repository is not public.
     fn is_public(&self, repository: &RepositoryName) -> Option<bool> {
-        self.known.load().get(repository)?.is_public
+        let checked = self.checks.load().get(repository).and_then(|check| check.is_public);
+        let stored = self.local.view().and_then(|view| rows::read(&view, repository.as_str()));
+        match stored {
+            // Another member of the cluster may have asked later than this one.
+            Ok(Some(is_public)) if self.is_stored(repository) => Some(is_public && checked != Some(false)),
+            // What has left the cache may have become private since.
+            Ok(stored) => checked.or(stored.filter(|is_public| !is_public)),
+            Err(_) => Some(false),
+        }
     }
 
-    /// Whether a mirrored repository is private. A stored repository without an answer yet counts as private, and is
+    fn is_stored(&self, repository: &RepositoryName) -> bool {
+        !self.local.view().is_ok_and(|view| matches!(view.repository_exists(repository), Ok(false)))
+    }
+
+    /// Whether a repository has come, or would come, with a login that it may need.
+    fn needs_login(&self, repository: &RepositoryName) -> bool {
+        let source = self.upstream_of(repository);
+        match source.as_ref().and_then(|source| source.upstream()) {
+            Some(upstream) if upstream.shares_private() => false,
+            Some(upstream) if upstream.may_be_private() => self.is_public(repository) != Some(true),
+            _ => self.is_public(repository) == Some(false),
+        }
+    }
+
+    /// Whether a repository is known to be private, or is stored and not known to be public. In the second case it is
     /// checked in the background.
     pub fn is_private(self: &Arc<Self>, repository: &RepositoryName) -> bool {
-        if self.upstream_with_credentials(repository).is_none() {
+        if !self.needs_login(repository) {
             return false;
         }
-        if let Some(is_public) = self.is_public(repository) {
-            return !is_public;
+        if self.checks.load().get(repository).is_some_and(|check| check.is_public.is_some()) {
+            return true;
         }
-        if self.local.view().is_ok_and(|view| matches!(view.repository_exists(repository), Ok(false))) {
+        if !self.is_stored(repository) {
             return false;
         }
-        if let Ok(permit) = self.background.clone().try_acquire_owned() {
+        if self.upstream_of(repository).is_some()
+            && let Ok(permit) = self.background.clone().try_acquire_owned()
+        {
             let this = self.clone();
             let repository = repository.clone();
             self.local.runtime.spawn("visibility of a copy", async move {
@@ -85,45 +161,84 @@ impl Visibilities {
         true
     }
 
-    /// Asks the upstream registry whether a repository is public, if a check is due. `new` is the manifest that was
-    /// just fetched from the repository, if any.
-    pub async fn check(self: &Arc<Self>, repository: &RepositoryName, new: Option<&Digest>) {
-        let Some(manifest) = self.manifest_to_check(repository, new) else { return };
-        let this = self.clone();
-        let name = repository.clone();
-        let check = async move {
-            let Some(source) = this.upstream_with_credentials(&name) else { return };
-            let Some(upstream) = source.upstream() else { return };
-            let clock = &*this.local.runtime.clock;
-            let answer = timeout(clock, ANSWER_MAX, upstream.is_public(&name, &manifest)).await;
-            let before = this.is_public(&name);
-            let is_public = answer.ok().and_then(Result::ok).or(before);
-            if is_public == Some(false) && before != is_public {
-                tracing::info!(repository = %name, "the upstream registry requires a login for this repository; the swarm treats it as private");
-            }
-            this.known.load().insert(name, Visibility { is_public, checked_at: clock.monotonic() });
-        };
-        self.under_way.join(repository.clone(), || check.boxed()).await;
+    /// Asks the upstream registry about a repository that does not count as public. `wanted` is the manifest that a
+    /// client has asked for.
+    pub async fn check(self: &Arc<Self>, repository: &RepositoryName, wanted: Option<&Reference>) {
+        if self.needs_login(repository) {
+            // What is cached must be public, and not only what has the name at the upstream today.
+            let manifest =
+                self.stored_manifest(repository).map(Reference::Digest).or_else(|| wanted.cloned());
+            self.ask(repository, manifest).await;
+        }
     }
 
-    /// The manifest to request anonymously; `None` if no check is due.
-    fn manifest_to_check(&self, repository: &RepositoryName, new: Option<&Digest>) -> Option<Digest> {
-        self.upstream_with_credentials(repository)?;
-        if let Some(known) = self.known.load().get(repository) {
-            let is_recent = self.local.runtime.clock.monotonic() < known.checked_at + CHECK_HOLDS;
-            let is_still_valid = known.is_public.is_some() && new.is_none();
-            if is_recent || is_still_valid {
-                return None;
+    /// Asks again before a manifest of the registry is passed on or stored, because the repository may have become
+    /// private.
+    pub async fn check_new(self: &Arc<Self>, repository: &RepositoryName, new: &Digest) {
+        if !self.has_login_for(repository) {
+            return;
+        }
+        // Elsewhere, a repository is checked when a client without a login wants it.
+        let is_in_swarm = self.local.view().is_ok_and(|view| matches!(view.member(), Ok(Some(_))));
+        if is_in_swarm || self.is_public(repository) == Some(true) {
+            self.ask(repository, Some(Reference::Digest(new.clone()))).await;
+        }
+    }
+
+    /// Records what is known about a repository, before `new` is stored in it.
+    pub(crate) async fn record_before(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+        new: &Digest,
+    ) -> Result<(), Error> {
+        if !self.has_login_for(repository) {
+            return Ok(());
+        }
+        self.check_new(repository, new).await;
+        rows::write(&self.local, repository, self.is_public(repository) == Some(true)).await
+    }
+
+    /// Asks the registry for a manifest without credentials, unless a recent check stands for that.
+    async fn ask(self: &Arc<Self>, repository: &RepositoryName, manifest: Option<Reference>) {
+        let clock = &*self.local.runtime.clock;
+        // A refusal of one tag, or of no tag in particular, says little about another.
+        let is_enough = |check: Check| {
+            let is_like = check.is_public != Some(false)
+                || check.manifest == manifest
+                || matches!(check.manifest, Some(Reference::Digest(_))) && self.is_stored(repository);
+            is_like && clock.monotonic() < check.at + CHECK_HOLDS
+        };
+        if self.checks.load().get(repository).is_some_and(is_enough) {
+            return;
+        }
+        let key = (repository.clone(), manifest);
+        let (this, (name, manifest)) = (self.clone(), key.clone());
+        let check = async move {
+            let Some(source) = this.upstream_of(&name) else { return };
+            let Some(upstream) = source.upstream() else { return };
+            let clock = &*this.local.runtime.clock;
+            let answer = timeout(clock, ANSWER_MAX, upstream.is_public(&name, manifest.as_ref())).await;
+            let answer = answer.ok().and_then(Result::ok);
+            let before = this.checks.load().get(&name).and_then(|check| check.is_public);
+            let check = Check { is_public: answer.or(before), manifest, at: clock.monotonic() };
+            this.checks.load().insert(name.clone(), check);
+            // Names that are not cached get no row, or any client could fill the ledger.
+            let has_row = || {
+                this.local.view().is_ok_and(|view| matches!(rows::read(&view, name.as_str()), Ok(Some(_))))
+            };
+            if let Some(is_public) = answer
+                && (this.is_stored(&name) || has_row())
+                && let Err(error) = rows::write(&this.local, &name, is_public).await
+            {
+                tracing::debug!(repository = %name, %error, "recording the visibility failed; the next check tries again");
             }
-        }
+        };
+        self.under_way.join(key, || check.boxed()).await;
+    }
+
+    /// Prefers a tagged manifest: registries delete untagged ones, and a deleted manifest would look like denied access.
+    fn stored_manifest(&self, repository: &RepositoryName) -> Option<Digest> {
         let view = self.local.view().ok()?;
-        // Visibility matters only in a swarm.
-        let Ok(Some(_)) = view.member() else { return None };
-        if let Some(new) = new {
-            return Some(new.clone());
-        }
-        // Prefer a tagged manifest: registries delete untagged manifests, and a deleted manifest would look like denied
-        // access.
         if let Ok(mut tags) = view.tags(repository, None, 1)
             && let Some((_, digest)) = tags.pop()
         {
@@ -132,8 +247,18 @@ impl Visibilities {
         view.manifests(repository, None, 1).ok()?.pop()
     }
 
-    fn upstream_with_credentials(&self, repository: &RepositoryName) -> Option<Arc<dyn Source>> {
-        let source = self.sources.upstream_of(repository)?.source.clone();
-        source.upstream()?.may_be_private().then_some(source)
+    fn upstream_of(&self, repository: &RepositoryName) -> Option<Arc<dyn Source>> {
+        Some(self.sources.upstream_of(repository)?.source.clone())
+    }
+
+    fn has_login_for(&self, repository: &RepositoryName) -> bool {
+        let source = self.upstream_of(repository);
+        source.as_ref().and_then(|source| source.upstream()).is_some_and(|upstream| upstream.may_be_private())
+    }
+}
+
+impl PrivateCaches for Visibilities {
+    fn is_private(&self, repository: &str) -> bool {
+        RepositoryName::parse(repository).is_ok_and(|repository| self.needs_login(&repository))
     }
 }

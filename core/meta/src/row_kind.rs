@@ -70,6 +70,8 @@ kinds! {
     SettingsChange = "job/settings/change/", Swarm;
     /// A part of the rows that a change of the settings has replaced.
     SettingsUndo = "job/settings/undo/", Swarm;
+    /// A marker that a member's own configuration protects the registry, by the kind of protection.
+    MemberProtection = "job/settings/protection/", Swarm;
     /// The status of a replication rule, or what the rule has copied for a tag.
     Replication = "job/replication/", Swarm;
     /// A marker that exists once images have been started lazily, that is, before they were fully downloaded.
@@ -102,6 +104,8 @@ kinds! {
     TagVote = "immutable/vote/", Ledger;
     /// The time at which each rule for immutable tags came into force.
     RuleAges = "immutable/rules", Ledger;
+    /// Whether the upstream of a cached repository shows it without a login, by repository.
+    CacheVisibility = "cache-visibility/", Ledger;
     /// The members of a cluster with which the Raft group for volumes begins.
     VolumeFounders = "volumes/founders", Ledger;
     /// A batch of hashes that identify the items taken over from the storage of a CNCF Distribution registry.

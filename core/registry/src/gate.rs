@@ -183,6 +183,10 @@ impl<'a> Gate<'a> {
             let stand_in = self.stand_in.cloned().map(Reference::Digest);
             let (manifest, origin) =
                 registry.fetcher.find_manifest(context, stand_in.as_ref().unwrap_or(reference)).await?;
+            if matches!(origin, Origin::Source(_)) {
+                // Fetching may have shown that a cached repository has become private.
+                self.require(&context.repository, self.permission)?;
+            }
             let warning = self.admit_for_client(context, reference, &manifest.digest, &client).await?;
             if self.is_use_by(&client) {
                 registry.views.reader.note_pull(context, reference, &manifest, origin, &client).await;

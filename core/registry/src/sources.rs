@@ -4,9 +4,10 @@
 //! another member of its swarm (a group of nodes that share their images). An upstream registry is *being moved in*
 //! while its content is migrated to this registry.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dockless_access::PrivateCaches;
 use dockless_fetch::{STATUS_MAX, Source, SourceKind, SourceReport};
 use dockless_local::Error;
 use dockless_meta::NodeId;
@@ -77,16 +78,24 @@ impl Registry {
 
     /// Asks the upstream registry whether a repository is private, to update [`Registry::is_private_upstream`].
     ///
-    /// Only a member of a swarm asks. It asks if the answer is unknown. It also asks before the manifest `new` is
-    /// stored, because the repository may have become private.
+    /// It asks unless the repository is known to be public. It also asks before the manifest `new` is passed on, because
+    /// the repository may have become private.
     pub fn check_visibility<'a>(
         &'a self,
         repository: &'a RepositoryName,
         new: Option<&'a Digest>,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            self.fetcher.visibilities.check(repository, new).await;
+            match new {
+                Some(new) => self.fetcher.visibilities.check_new(repository, new).await,
+                None => self.fetcher.visibilities.check(repository, None).await,
+            }
         })
+    }
+
+    /// Tells access control which cached repositories no wildcard publishes.
+    pub fn private_caches(&self) -> Weak<dyn PrivateCaches> {
+        Arc::downgrade(&self.fetcher.visibilities) as _
     }
 
     /// The names of the registries that this node mirrors.

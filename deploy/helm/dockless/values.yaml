@@ -31,6 +31,10 @@ accounts:
   enabled: false
   anonymous: []           # what everybody may do in all repositories: pull, push, delete, catalog. Replaces `access.rules`
 
+# Without logins, only a Service of the type ClusterIP is allowed, and every pod may pull, push and delete. This allows an
+# ingress or another type too, and all clients that reach them may then do the same.
+trustedNetwork: false
+
 # A Secret of the type kubernetes.io/tls with the certificate of the registry. Without one, the registry speaks plain
 # HTTP: let an ingress do TLS before clients outside of Kubernetes use it.
 tls:

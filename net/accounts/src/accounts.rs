@@ -56,6 +56,8 @@ pub struct SharedAccounts {
     /// change itself may cause that reconnect.
     pub spreading: RwLock<()>,
     is_unconfirmed: AtomicBool,
+    /// Whether the node has neither founded its swarm, nor fetched the rows of a member since it entered.
+    is_awaiting_rows: AtomicBool,
     /// Notified whenever a waiting request may be answered or refused.
     changed: Arc<Notify>,
     /// The members whose checksum differs, and that are queued for repair.
@@ -84,6 +86,7 @@ impl SharedAccounts {
             wake: Notify::new(),
             spreading: RwLock::default(),
             is_unconfirmed: AtomicBool::new(false),
+            is_awaiting_rows: AtomicBool::new(false),
             changed,
             differing: Mutex::default(),
             runtime,

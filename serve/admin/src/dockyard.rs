@@ -91,7 +91,7 @@ pub fn answer<'a>(
     path: &'a str,
 ) -> BoxFuture<'a, Result<Response<ResponseBody>, ApiError>> {
     Box::pin(async move {
-        call.require_state()?;
+        call.require_administrator()?;
         let (service, parts) =
             (service(node)?, Vec::from_iter(path.split('/').filter(|part| !part.is_empty())));
         let done = |()| Answer::Done {};

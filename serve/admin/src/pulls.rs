@@ -80,10 +80,7 @@ fn content(content: &PulledContent) -> (ReferenceKind, Option<Tag>) {
 }
 
 fn client(principal: &Principal, client: &ClientInfo) -> PullClient {
-    let user = match principal {
-        Principal::User(name) => Some(name.to_string()),
-        Principal::Anonymous | Principal::Owner => None,
-    };
+    let user = principal.user().map(str::to_owned);
     PullClient {
         user,
         address: client.address.map(|address| address.to_string()),

@@ -259,14 +259,20 @@ impl Agent {
 
     /// Whether the cluster asks clients to log in; also if it does not answer.
     pub fn needs_login(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.registries.has_cluster() && self.has_open_cluster().await != Some(true) })
+    }
+
+    /// Whether it has a cluster that serves clients without a login; `None` if that does not answer.
+    pub fn has_open_cluster(&self) -> BoxFuture<'_, Option<bool>> {
         Box::pin(async move {
             if !self.registries.has_cluster() {
-                return false;
+                return Some(false);
             }
             let mut request = Request::new(Either::Left(Bytes::new()));
             *request.uri_mut() = Uri::from_static("/v2/");
             request.headers_mut().insert(reply::AGENT, HeaderValue::from_static("1"));
-            !self.send(request, true).await.is_ok_and(|answer| answer.status().is_success())
+            let status = self.send(request, true).await.ok()?.status();
+            if status.is_server_error() { None } else { Some(status.is_success()) }
         })
     }
 

@@ -1,5 +1,6 @@
 //! Handles one request: request id, access log, limits, and the response headers that all responses share.
 
+mod admission;
 mod agent;
 mod browser;
 mod close;
@@ -56,8 +57,6 @@ use http::{HeaderValue, Method, Request, Response, Version, header};
 use http_body::Body;
 use tracing::Instrument as _;
 
-pub use self::agent::BUCKETS_PREFIX;
-
 /// The longest request id accepted from a client: twice the length of a UUID.
 const REQUEST_ID_BYTES_MAX: usize = 72;
 
@@ -97,6 +96,10 @@ struct Incoming<'a> {
     origin: &'a RequestOrigin,
     record: &'a mut RequestRecord,
 }
+
+/// Marks a request whose client is not known to be on this machine.
+#[derive(Clone, Copy)]
+struct FromOtherMachine;
 
 type Answer = Result<Response<ResponseBody>, ApiError>;
 
@@ -223,10 +226,16 @@ impl Handler {
         let activity = connection.activity.clone().filter(|_| parts.version < Version::HTTP_2);
         let idle = self.settings.idle_timeout;
         let mut body = RequestBody::new(body, &parts.headers, activity.clone(), clock, idle, &self.metrics);
-        let current = self.await_settings(&parts, connection).await;
+        let admitted = match self.await_settings(&parts, connection).await {
+            Ok(()) => self.admit(&mut parts, connection, prefix.is_some()).await,
+            unknown => unknown,
+        };
+        if admission::is_from_outside(&parts, connection) || parts.headers.contains_key(reply::AGENT) {
+            parts.extensions.insert(FromOtherMachine);
+        }
         let is_open_read = parts.method.is_safe() && !connection.admin && !self.access.required();
         let initiator = self.initiator(&parts, connection, &origin);
-        let mut response = match (routed.and(current), &connection.objects) {
+        let mut response = match (routed.and(admitted), &connection.objects) {
             (Err(error), _) => error.into_response(),
             (_, Some(api)) if !self.refuses_plain(connection) => {
                 // Object storage decides itself, because signed requests of other origins are legitimate.

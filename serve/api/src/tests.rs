@@ -2,6 +2,7 @@
 
 mod access;
 mod admin;
+mod admission;
 mod appc;
 mod blobs;
 mod browser;

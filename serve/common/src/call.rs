@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use dockless_oci::{ErrorCode, RepositoryName};
-use dockless_registry::access::{Access, Action, Caller};
+use dockless_registry::access::{Access, Action, Caller, Namespace};
 use dockless_registry::{ClientInfo, Gate, MemberRegistry, ReadBack, Registry, RequestContext};
 use dockless_runtime::Runtime;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
@@ -204,6 +204,16 @@ impl Call<'_> {
             };
             let refusal = ApiError::new(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::Unsupported, message);
             return Err(refusal.with(http::header::ALLOW, "GET, HEAD"));
+        }
+        if !self.access.required() && Namespace::of(repository.as_str()) == Some(Namespace::Volumes) {
+            let message = "volumes need a login, and this registry has none: run `dockless` as the node's user on its \
+                           machine, or turn logins on";
+            return Err(ApiError::about(
+                StatusCode::FORBIDDEN,
+                ErrorCode::Denied,
+                message,
+                repository.as_str(),
+            ));
         }
         if self.caller.user().is_some() && !self.caller.is_entitled(repository, action) {
             let mut message = format!("{} may not {} here", self.caller.subject(), action.as_str());

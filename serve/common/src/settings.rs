@@ -35,6 +35,8 @@ pub struct Settings {
     pub via: Option<String>,
     /// The protocols beside `/v2`.
     pub protocols: Protocols,
+    /// Who is served while no logins are needed.
+    pub open_to: OpenTo,
     /// Whether listeners that accept only TLS also answer plain HTTP while no logins are needed.
     pub plain_without_logins: bool,
     /// What no client may do.
@@ -48,6 +50,18 @@ pub struct Settings {
     pub title_case_headers: bool,
     /// The path of the metrics on a debug listener; `None` if it has none.
     pub debug_metrics_path: Option<String>,
+}
+
+/// Who is served while no logins are needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenTo {
+    /// Clients on this machine that come through no proxy.
+    Machine,
+    /// Every client that reaches the registry's port. Through a proxy, it gets only what distribution has, because the
+    /// proxy may check logins for nothing else.
+    ClientsOfDistribution,
+    /// Every client that reaches the node.
+    Network,
 }
 
 /// Which older protocols are answered. All show the same images and obey the same access rules.
@@ -86,6 +100,7 @@ impl Default for Settings {
             connections_max: None,
             via: None,
             protocols: Protocols::default(),
+            open_to: OpenTo::Machine,
             plain_without_logins: false,
             barred: Actions::NONE,
             prefix: None,

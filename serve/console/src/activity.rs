@@ -6,7 +6,7 @@ use dockless_common::error::ApiError;
 use dockless_common::readable::{date, size};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_registry::jobs::Topology;
-use dockless_registry::{Error, PastChange, Principal, PulledContent, PulledImage};
+use dockless_registry::{Error, PastChange, PulledContent, PulledImage};
 use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
@@ -116,10 +116,7 @@ fn pulled(pull: &PulledImage) -> Markup {
         PulledContent::Manifest(None) | PulledContent::Blob => Reference::Digest(pull.digest.clone()),
     };
     let name = ImageName { repository: pull.repository.clone(), reference };
-    let user = match &pull.principal {
-        Principal::User(name) => Some(name.to_string()),
-        Principal::Anonymous | Principal::Owner => None,
-    };
+    let user = pull.principal.user().map(str::to_owned);
     let address = pull.client.address.map(|address| address.to_string());
     let agent = pull.client.agent.as_deref().map(str::to_owned);
     let client: Vec<_> = [user, address, agent].into_iter().flatten().collect();

@@ -22,7 +22,7 @@ use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::endpoint::{Endpoint, EndpointError, parse_path};
-use dockless_oci::{Digest, ErrorCode, RepositoryName};
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::access::Action;
 use dockless_registry::{BlobContent, Error, RequestContext};
 use http::{Method, Response, StatusCode, header};
@@ -108,6 +108,16 @@ pub async fn answer(call: &mut Call<'_>, endpoint: &Endpoint) -> Answer {
     }
     if let Endpoint::Manifest { repository, .. } | Endpoint::Blob { repository, .. } = endpoint {
         challenge_pusher(call, repository)?;
+    }
+    if reading
+        && call.access.required()
+        && let Some(repository) = endpoint.repository()
+    {
+        let reference = match endpoint {
+            Endpoint::Manifest { reference, .. } => Reference::parse(reference).ok(),
+            _ => None,
+        };
+        call.gate().confirm_public(&call.context(repository), reference.as_ref()).await;
     }
     let response = match decrypted {
         Some(name) => Box::pin(decrypted::answer(call, endpoint, name)).await?,

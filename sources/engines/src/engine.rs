@@ -118,7 +118,7 @@ impl Engine {
     /// The engine's repositories that a request may mean; `None` if none of them is shared with the caller. The HTTP
     /// server has only checked the name in the request, which may map to several repositories.
     pub(crate) async fn search(&self, context: &RequestContext) -> Result<Option<Search>, SourceError> {
-        if self.share == Share::None {
+        if self.share.excludes(&context.principal) {
             return Ok(None);
         }
         let driver = self.current.driver().await?;
@@ -131,7 +131,7 @@ impl Engine {
     fn count_shared(&self, images: &[Image], local: bool) -> u64 {
         let tagged = Tagged::new(images, local);
         let is_shared = |image: &&Image| {
-            self.share == Share::All
+            matches!(self.share, Share::All | Share::WithinMachine)
                 || image.parsed_names().any(|name| self.share.allows(&tagged.ruled(&name.repository)))
         };
         images.iter().filter(is_shared).count() as u64
@@ -159,7 +159,7 @@ impl Source for Engine {
     }
 
     fn is_private(&self) -> bool {
-        self.access.has_rules()
+        self.share == Share::WithinMachine || self.access.has_rules()
     }
 
     async fn manifest(
@@ -197,7 +197,7 @@ impl Source for Engine {
     }
 
     async fn repositories(&self, principal: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
-        if self.share == Share::None {
+        if self.share.excludes(principal) {
             return Ok(Vec::new());
         }
         let driver = self.current.driver().await?;

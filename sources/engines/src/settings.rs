@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use dockless_access::Pattern;
+use dockless_access::{Pattern, Principal};
 
 /// The settings of one engine.
 #[derive(Clone, Debug)]
@@ -69,6 +69,8 @@ impl fmt::Display for EngineAddress {
 pub enum Share {
     /// All.
     All,
+    /// All, but only with clients on this machine.
+    WithinMachine,
     /// None; only the engine's status is available.
     None,
     /// Those whose name in `_catalog` matches a pattern.
@@ -76,11 +78,20 @@ pub enum Share {
 }
 
 impl Share {
-    /// Whether the repository with this name in `_catalog` is shared.
+    /// Whether `principal` gets no repository at all.
+    pub(crate) fn excludes(&self, principal: &Principal) -> bool {
+        match self {
+            Self::None => true,
+            Self::WithinMachine => matches!(principal, Principal::Remote(_)),
+            Self::All | Self::Patterns(_) => false,
+        }
+    }
+
+    /// Whether the repository with this name in `_catalog` is shared with some clients.
     #[must_use]
     pub fn allows(&self, repository: &str) -> bool {
         match self {
-            Self::All => true,
+            Self::All | Self::WithinMachine => true,
             Self::None => false,
             Self::Patterns(patterns) => patterns.iter().any(|pattern| pattern.matches(repository)),
         }

@@ -65,6 +65,8 @@ pub struct UpstreamRegistry {
     pub(crate) client: Arc<UpstreamClient>,
     /// A client without credentials, if private repositories must be told from public ones.
     anonymous: Option<UpstreamClient>,
+    /// As [`Settings::share_private`].
+    shares_private: bool,
     traits: SourceTraits,
     fresh_for: Duration,
     /// As [`Settings::is_default`].
@@ -91,9 +93,9 @@ impl UpstreamRegistry {
             absence_holds: ABSENCE_HOLDS.min(settings.fresh_for),
             private: false,
         };
-        let Settings { fresh_for, is_default, .. } = settings;
+        let Settings { fresh_for, is_default, share_private, .. } = settings;
         let has_credentials = !settings.accounts.is_empty() || settings.identity.is_some();
-        let anonymous = (has_credentials && !settings.share_private).then(|| {
+        let anonymous = (has_credentials && !share_private).then(|| {
             let settings =
                 Settings { accounts: Vec::new(), account_files: None, identity: None, ..settings.clone() };
             UpstreamClient::new(runtime.clone(), settings, metrics.of_others())
@@ -102,6 +104,7 @@ impl UpstreamRegistry {
         Ok(Arc::new(Self {
             client,
             anonymous: anonymous.transpose()?,
+            shares_private: share_private,
             traits,
             fresh_for,
             is_default,
@@ -153,6 +156,7 @@ impl UpstreamRegistry {
         Ok(Arc::new(Self {
             client: Arc::new(client),
             anonymous: None,
+            shares_private: false,
             traits,
             fresh_for: Duration::ZERO,
             is_default: false,
@@ -166,6 +170,7 @@ impl UpstreamRegistry {
         Self {
             client: Arc::new(client),
             anonymous: None,
+            shares_private: false,
             traits,
             fresh_for: Duration::ZERO,
             is_default: false,
@@ -446,10 +451,28 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
         self.remote_name(repository).is_some_and(|there| self.client.has_borrowed_login(&there))
     }
 
-    async fn is_public(&self, repository: &RepositoryName, manifest: &Digest) -> Result<bool, SourceError> {
+    fn shares_private(&self) -> bool {
+        self.shares_private
+    }
+
+    async fn is_public(
+        &self,
+        repository: &RepositoryName,
+        manifest: Option<&Reference>,
+    ) -> Result<bool, SourceError> {
         let Some(there) = self.remote_name(repository) else { return Ok(false) };
-        let Some(anonymous) = &self.anonymous else { return Ok(true) };
-        match anonymous.send(manifest_request(Method::HEAD, &there, &format!("manifests/{manifest}"))).await {
+        let anonymous = self.anonymous.as_ref().unwrap_or(&self.client);
+        let rest = manifest
+            .map_or_else(|| "manifests/latest".to_owned(), |manifest| format!("manifests/{manifest}"));
+        let mut answer = anonymous.send(manifest_request(Method::HEAD, &there, &rest)).await;
+        // Some registries answer 404 for a private repository, so a missing tag proves nothing.
+        if matches!(answer, Ok(None)) && !matches!(manifest, Some(Reference::Digest(_))) {
+            let rest = "tags/list?n=1";
+            let request =
+                Request { method: Method::GET, repository: &there, rest, headers: HeaderMap::new() };
+            answer = anonymous.send(request).await;
+        }
+        match answer {
             Err(SourceError::Denied(_)) => Ok(false),
             answer => Ok(answer?.is_some_and(|answer| is_content(&answer))),
         }

@@ -182,7 +182,7 @@ fn the_data_is_in_the_volume_that_was_mounted() {
         machine.sandbox.path("config.yml").display()
     );
     for (options, data) in [
-        ("-v own:/var/lib/dockless dockless", "/var/lib/dockless"),
+        ("-e DOCKLESS_ACCESS_TRUSTED_NETWORK=true -v own:/var/lib/dockless dockless", "/var/lib/dockless"),
         ("-v own:/var/lib/dockless -v empty:/var/lib/registry dockless", "/var/lib/dockless"),
         ("--user 1000 --read-only -v images:/var/lib/registry dockless", "/var/lib/registry/dockless"),
         (

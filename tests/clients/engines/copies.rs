@@ -79,8 +79,9 @@ fn a_docker_on_another_host_pulls_after_trusting_the_node() {
     let (one, network) = (Machine::new(), Network::new());
     one.build("hello:1", 3);
     let host = format!("{}:{}", network.outside(), free_port());
-    let Options { arguments, .. } = options(&[one.engine.host()], &["--listen", &host]);
-    let node = Node::with(&Options { arguments, ..Options::default() });
+    let Options { arguments, .. } = options(&[one.engine.host()], &["--listen", &host, "--trusted-network"]);
+    let environment = vec![("DOCKLESS_ENGINE_SHARE".to_owned(), "hello".to_owned())];
+    let node = Node::with(&Options { arguments, environment, ..Options::default() });
     let sandbox = Sandbox::new();
     let engine = Dockerd::start(&sandbox, Some(network.name()));
     let there = OtherHost { sandbox, network, host };

@@ -34,6 +34,28 @@ fn referred(resources: &Value, from: &Value) -> String {
 }
 
 #[test]
+fn the_chart_publishes_no_registry_without_logins() {
+    let sandbox = Sandbox::new();
+    let is_trusted =
+        |settings: &[&str]| template(&sandbox, settings).ok().contains("DOCKLESS_ACCESS_TRUSTED_NETWORK");
+    assert!(is_trusted(&[]) && !is_trusted(&["accounts.enabled=true"]));
+    for published in ["ingress.enabled=true", "service.type=LoadBalancer", "service.type=NodePort"] {
+        for nothing in ["replicas=3", "config=#accounts = true"] {
+            let refusal = template(&sandbox, &[published, nothing]).fails();
+            assert!(refusal.contains("accounts.enabled=true, or trustedNetwork=true"), "{refusal}");
+        }
+        assert!(is_trusted(&[published, "trustedNetwork=true"]));
+        for logins in [
+            "accounts.enabled=true",
+            "config=access.htpasswd = '/users'",
+            "env[0].name=DOCKLESS_ACCESS_HTPASSWD,env[0].value=/users",
+        ] {
+            assert!(!is_trusted(&[published, logins]), "{published} with {logins}");
+        }
+    }
+}
+
+#[test]
 fn the_chart_is_valid_and_its_pods_form_a_cluster() {
     let sandbox = Sandbox::new();
     let python = |program: &str| Tool::new(tools().join("python/bin").join(program));

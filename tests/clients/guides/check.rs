@@ -46,7 +46,7 @@ fn docker_passes_once_it_has_read_its_mirror() {
 #[test]
 fn docker_uses_a_mirror_with_the_nodes_own_ca() {
     let machine = Machine::new();
-    machine.serve("dockless serve --listen 0.0.0.0:5000");
+    machine.serve("dockless serve --listen 0.0.0.0:5000 --trusted-network");
     machine.docker();
     let node = "--for docker --node https://registry.lan:5000";
     assert!(!is_done(&machine, &format!("mirror setup {node}")));

@@ -64,3 +64,17 @@ fn the_container_serves_the_images_of_its_docker() {
     machine.until("docker exec dockless dockless healthcheck");
     contains_all(&machine.run(check), &[PULLED, "answers", "over containerd"]);
 }
+
+#[test]
+fn a_node_in_the_data_directory_of_the_package_reads_its_configuration() {
+    let machine = Machine::new();
+    machine.run("mkdir -p /etc/dockless; printf 'data = \"%s/data\"\\naccess.accounts = true' \"$PWD\" >/etc/dockless/dockless.toml");
+    let status = || machine.shell("curl -s -o /dev/null -w '%{http_code}' http://127.0.0.1:5000/v2/").ok();
+    machine.serve("dockless serve --data data");
+    assert_eq!(status(), "401");
+    contains_all(&machine.shell("dockless config --data data").ok(), &["accounts = true # file"]);
+    machine.serve("dockless serve --data other");
+    assert_eq!(status(), "200");
+    let shown = machine.shell("dockless config --data other 2>&1").ok();
+    contains_all(&shown, &["`/etc/dockless/dockless.toml` is not read"]);
+}

@@ -131,7 +131,7 @@ fn founders_and_recovery() {
 fn agents() {
     let lan = Lan::new(&["a", "worker"]);
     let (a, worker) = (lan.machine("a"), lan.machine("worker"));
-    a.run("dockless serve --listen 0.0.0.0:5000\ndockless cluster create");
+    a.run("dockless serve --listen 0.0.0.0:5000 --trusted-network\ndockless cluster create");
     push(a);
     a.serve("dockless serve --listen 0.0.0.0:5000 --accounts");
     a.until("echo the-password-of-you | dockless user add you --password-stdin");
@@ -152,7 +152,7 @@ fn shared_bucket_and_restore() {
     const ENDPOINT: &str = "http://192.168.77.4:5003";
     let lan = Lan::new(&["a", "b", "c", "s3"]);
     let (servers, s3) = (SERVERS.map(|name| lan.machine(name)), lan.machine("s3"));
-    s3.serve("DOCKLESS_S3_LISTEN=0.0.0.0:5003 dockless serve --plain-http");
+    s3.serve("DOCKLESS_S3_LISTEN=0.0.0.0:5003 dockless serve --plain-http --trusted-network");
     s3.run(&format!("curl -fsS -X PUT {ENDPOINT}/images"));
     lan.run("a$ dockless serve\nb$ dockless serve\nc$ dockless serve\na$ dockless cluster create");
     lan.run("b$ dockless cluster join dlc1-…\nc$ dockless cluster join dlc1-…");

@@ -9,7 +9,7 @@ const PAGE: &str = "docs/guides/ndn.md";
 #[test]
 fn docker_pulls_over_ndn_and_other_signers_are_refused() {
     let machine = Machine::new();
-    machine.serve("dockless serve --listen 0.0.0.0:5000");
+    machine.serve("dockless serve --listen 0.0.0.0:5000 --trusted-network");
     machine.run("dockless trust registry.lan:5000 --yes");
     let image = push(&machine, "you/app:1", 1);
     machine.run(&block(PAGE, "Sign the segments"));

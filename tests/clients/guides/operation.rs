@@ -82,7 +82,7 @@ fn a_push_shows_in_metrics_traces_and_audit_log() {
     machine.until("grep /v1/traces requests && grep -a team/app bodies");
 
     // Only a node that other machines can reach has a certificate.
-    machine.serve("dockless serve --listen 0.0.0.0:5000");
+    machine.serve("dockless serve --listen 0.0.0.0:5000 --trusted-network");
     machine.sandbox.write("prometheus.yml", &blocks(PAGE, "Metrics", "yaml")[0]);
     let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/prometheus/rules.yaml");
     fs::copy(rules, machine.sandbox.path("etc/prometheus/dockless.yaml")).unwrap();

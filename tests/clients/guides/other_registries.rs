@@ -221,7 +221,10 @@ fn air_gap_with_a_chart_and_a_second_delivery() {
     let run = |machine: &Machine, commands: &str| machine.run(&commands.replace("/media/stick", &stick));
 
     run(&connected, &(block(PAGE, "Fetch them") + &block(PAGE, "Export them")));
-    run(site, &fill(&block(PAGE, "Import them"), &[("serve", "serve --listen 0.0.0.0:5000")]));
+    run(
+        site,
+        &fill(&block(PAGE, "Import them"), &[("serve", "serve --listen 0.0.0.0:5000 --trusted-network")]),
+    );
     push(&connected, "v2", "quay.io/acme/operator:1");
     for section in ["The next delivery", "Carry a chart"] {
         let [export, import] = &blocks(PAGE, section, "sh")[..] else { panic!("{section} has two blocks") };

@@ -23,7 +23,8 @@ fn in_agent(machine: u8, arguments: &str) -> String {
 fn a_drained_pod_starts_from_another_containerd_while_its_registry_is_down() {
     let lab = Lab::with_containerd_2();
     let dockless = process::binary().display().to_string();
-    let serve = format!("{dockless} serve --data $WORK/other --listen 0.0.0.0:5000 --plain-http");
+    let serve =
+        format!("{dockless} serve --data $WORK/other --listen 0.0.0.0:5000 --plain-http --trusted-network");
     lab.run(0, &format!("{serve} >$WORK/other.log 2>&1 & echo $! >$WORK/other.pid"));
     for name in ["app", "earlier"] {
         lab.make_image(&format!("127.0.0.1:5000/{name}:1"));

@@ -183,7 +183,7 @@ impl Upstream for Origin {
         false
     }
 
-    async fn is_public(&self, _: &RepositoryName, _: &Digest) -> Result<bool, SourceError> {
+    async fn is_public(&self, _: &RepositoryName, _: Option<&Reference>) -> Result<bool, SourceError> {
         Ok(true)
     }
 }

@@ -164,7 +164,7 @@ impl Node {
         let token = format!("{TOKEN}@{}", if host == 0 { "" } else { "10.78.0.1" });
         let mut command = Hosts::within(host, &driver::program(root, "dockless").display().to_string());
         command
-            .args(["serve", "--plain-http", "--listen"])
+            .args(["serve", "--plain-http", "--trusted-network", "--listen"])
             .arg(format!("0.0.0.0:{port}"))
             .arg("--data")
             .arg(data);

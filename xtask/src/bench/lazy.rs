@@ -34,7 +34,7 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
     std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
     let _hosts = Hosts::make(2, MBIT)?;
     let mut origin = Hosts::within(0, &super::driver::program(root, "dockless").display().to_string());
-    origin.args(["serve", "--tls-name=10.78.0.1", "--listen=0.0.0.0:5000", "--data"]);
+    origin.args(["serve", "--trusted-network", "--tls-name=10.78.0.1", "--listen=0.0.0.0:5000", "--data"]);
     origin
         .arg(folder.join("origin"))
         .env("DOCKLESS_INDEX_SOCI", "**")

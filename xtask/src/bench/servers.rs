@@ -52,7 +52,7 @@ pub(crate) fn dockless(root: &Path, data: &Path) -> Result<Server, String> {
 pub(crate) fn dockless_with(root: &Path, data: &Path, further: &[&str]) -> Result<Server, String> {
     let address = free_address()?;
     let mut command = Command::new(driver::program(root, "dockless"));
-    command.arg("serve").arg("--listen").arg(address.to_string()).arg("--data").arg(data);
+    command.args(["serve", "--trusted-network", "--listen"]).arg(address.to_string()).arg("--data").arg(data);
     command.args(["--log-level", "warn"]).args(further);
     start("dockless", address, data, command)
 }

@@ -124,15 +124,15 @@ fn upgrades(root: &Path, runner: &mut Runner<'_>, commits: &[&str]) -> Result<()
             runner.set("DOCKLESS_OLD_BIN", releases::binary(root, &target(root)?, commit)?);
         }
         let mut filter = vec!["--ignored", UPGRADES];
-        if RELEASES[..3].contains(commit) {
+        if RELEASES[..4].contains(commit) {
             filter.push(SHARED_ACCOUNTS);
         } else {
             filter.extend(["--skip", SHARED_ACCOUNTS]);
         }
-        if !RELEASES[..2].contains(commit) {
+        if !RELEASES[..3].contains(commit) {
             filter.extend(["--skip", WITH_CACHES]);
         }
-        if *commit == RELEASES[0] {
+        if *commit == RELEASES[1] {
             filter.push(SHORT_NAMES);
         }
         if *commit == OLDEST {

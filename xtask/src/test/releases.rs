@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use crate::program::Program;
 
-/// Their commits, the latest first, which is release 0.3.0.
-pub(super) const RELEASES: [&str; 5] = ["dc6870ea", "8d2e24e2", "b0a1575a", "19208d8d", OLDEST];
+/// Their commits, the latest first, which is release 0.4.0.
+pub(super) const RELEASES: [&str; 6] = ["8c74d0a2", "dc6870ea", "8d2e24e2", "b0a1575a", "19208d8d", OLDEST];
 
 /// The tests that are about this release alone have it in their names.
 pub(super) const OLDEST: &str = "c11e55f";

@@ -118,6 +118,7 @@ impl Restore {
         let hint = "start the node, and push the images with these blobs again; after an incomplete backup, \
                     --previous restores the last complete state into another directory";
         let copied = copied.map_err(not_written(&data))?;
+        restore::mark_restored(&RealDisk, &to)?;
         owner::hand_over(&data)?;
         report(&copied, &data, self.node.json, hint)
     }

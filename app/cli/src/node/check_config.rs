@@ -13,6 +13,7 @@ use dockless_runtime::Runtime;
 use toml::{Table, Value};
 use toml_edit::{DocumentMut, Item};
 
+use super::packaged_file::PackagedFile;
 use super::upgrade_steps;
 use crate::admin_client::AdminClient;
 use crate::terminal::output;
@@ -46,13 +47,12 @@ pub(crate) struct CheckConfig {
 impl CheckConfig {
     /// Prints the settings as TOML. Secrets are not shown.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let (settings, environment) =
-            crate::load_with(self.config.clone(), self.distribution.as_deref(), Table::new())?;
-        settings
-            .distribution
-            .warnings
-            .iter()
-            .for_each(|warning| output::note(&format!("warning: {warning}")));
+        let packaged =
+            PackagedFile::find(self.config.as_deref(), self.distribution.as_deref(), self.data.as_deref())?;
+        let file = self.config.clone().or(packaged.path());
+        let (settings, environment) = crate::load_with(file, self.distribution.as_deref(), Table::new())?;
+        let warnings = settings.distribution.warnings.iter().cloned().chain(packaged.warning());
+        warnings.for_each(|warning| output::note(&format!("warning: {warning}")));
         settings.http().check().map_err(|error| Failure::usage(error.to_string()))?;
         settings.trust.rules(&dockless_runtime::disk::RealDisk)?;
         let unprintable =
@@ -94,8 +94,7 @@ impl CheckConfig {
         else {
             return Ok(());
         };
-        let has_file = crate::configuration_file(self.config.clone(), &environment).is_some();
-        let stored = show_running(&data, has_file).await?;
+        let stored = show_running(&data, settings.stated.has_file).await?;
         show_upgrade_steps(&data, given, stored.as_ref())
     }
 }

@@ -19,6 +19,7 @@ use dockless_telemetry::Tracer;
 use dockless_upstream::UpstreamAddress;
 use toml::{Table, Value};
 
+use super::packaged_file::PackagedFile;
 use crate::path_value;
 
 /// How long the tasks of a node may take to end, before it starts again in this process.
@@ -53,6 +54,8 @@ pub(crate) struct Serve {
     #[arg(value_name = "CONFIG.yml")]
     distribution: Option<PathBuf>,
     /// The configuration file, in TOML (also DOCKLESS_CONFIG)
+    ///
+    /// Default: /etc/dockless/dockless.toml, for a node in the data directory of that file or in /var/lib/dockless.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The directory for everything that the node stores
@@ -62,8 +65,8 @@ pub(crate) struct Serve {
     data: Option<PathBuf>,
     /// An address to listen on; may be given several times
     ///
-    /// Default: `127.0.0.1:5000` and `[::1]:5000`. Addresses that other machines can reach accept only TLS, unless
-    /// --plain-http is given.
+    /// Default: `127.0.0.1:5000` and `[::1]:5000`. Addresses that other machines can reach need logins or
+    /// --trusted-network, and accept only TLS unless --plain-http is given.
     #[arg(long, value_name = "ADDR:PORT|unix:PATH")]
     listen: Vec<String>,
     /// A file with users and bcrypt hashes; if given, everybody must log in
@@ -75,6 +78,12 @@ pub(crate) struct Serve {
     /// Start without logins although the data directory had them, which makes its private images public
     #[arg(long)]
     open: bool,
+    /// Serve other machines without logins: all that reach the node may pull, push and delete
+    ///
+    /// Without logins and without this flag, the node listens only on loopback, and refuses requests of proxies. It has no
+    /// effect on a node with logins.
+    #[arg(long)]
+    trusted_network: bool,
     /// A public name of this node, with a certificate from Let's Encrypt; may be given several times
     ///
     /// The node orders and renews the certificate by ACME, which accepts the terms of the authority. Port 443 of the name
@@ -91,7 +100,7 @@ pub(crate) struct Serve {
     /// Serve the images of a container engine of this machine; may be given several times
     ///
     /// The socket of docker, podman or containerd, such as unix:///var/run/docker.sock. Also DOCKLESS_ENGINE.
-    /// `engine.share` in the configuration file limits which images are served.
+    /// Other machines get only the images that `engine.share` names (also DOCKLESS_ENGINE_SHARE).
     #[arg(long, value_name = "unix:///PATH")]
     engine: Vec<EngineAddress>,
     /// Load pushed images into the engines too
@@ -146,7 +155,10 @@ impl Serve {
     }
 
     /// Runs the node. One with work `before_serving` is an agent in Kubernetes, which has a standby process.
-    pub(crate) fn run(self, before_serving: Option<BeforeServing<'_>>) -> Result<(), Failure> {
+    pub(crate) fn run(mut self, before_serving: Option<BeforeServing<'_>>) -> Result<(), Failure> {
+        let packaged =
+            PackagedFile::find(self.config.as_deref(), self.distribution.as_deref(), self.data.as_deref())?;
+        self.config = self.config.or(packaged.path());
         let (settings, environment) = self.load()?;
         let data = crate::data_directory(&settings, &environment)?;
         let sockets = activation::take()?;
@@ -155,7 +167,8 @@ impl Serve {
             tracer.map(|endpoint| Tracer::new(endpoint, env!("CARGO_PKG_VERSION"), &environment)).transpose();
         let tracer = tracer.map_err(|error| Failure::usage(error.to_string()))?;
         let log = logging::start(&settings.log, tracer.as_ref());
-        settings.distribution.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let warnings = settings.distribution.warnings.iter().cloned().chain(packaged.warning());
+        warnings.for_each(|warning| tracing::warn!("{warning}"));
         #[cfg(target_os = "linux")]
         if settings.volumes.is_plugin(&data) || settings.volumes.csi().is_some() {
             // The node's allocations then never wait for pages that only the node can write. Threads inherit this, and
@@ -248,6 +261,9 @@ impl Serve {
         }
         if self.open {
             set("access.open", Value::Boolean(true));
+        }
+        if self.trusted_network {
+            set("access.trusted_network", Value::Boolean(true));
         }
         if let Some(htpasswd) = &self.htpasswd {
             set("access.htpasswd", path_value(htpasswd)?);

@@ -27,6 +27,7 @@ impl Settings {
             sync: other.sync,
             replication: other.replication,
             webhook: other.webhook,
+            stated: other.stated,
             ..own
         }
     }
@@ -38,6 +39,15 @@ impl Settings {
             || self.access.accounts
             || self.access.token.realm.is_some()
             || self.agent.is_on()
+    }
+
+    /// Whether the node is told to join a swarm or cluster.
+    pub fn has_join_token(&self) -> bool {
+        let (swarm, cluster) = (&self.swarm, &self.cluster);
+        swarm.token.is_some()
+            || swarm.token_file.is_some()
+            || cluster.token.is_some()
+            || cluster.token_file.is_some()
     }
 
     /// The settings of this file together with those in the ledger. Retention rules and trust policies stay those of the

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use dockless_meta::{AccountChange, LedgerError, RowKind, View};
 use dockless_registry::PolicyRule;
 use dockless_registry::access::Pattern;
+use dockless_registry::access::merge::{FALLBACK_RULE, FALLBACK_RULE_TEXT};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -79,6 +80,8 @@ pub struct Usable {
     pub refusals: Vec<PolicyRule>,
     /// The ordered lists as members have written them at the same time, each alone. They apply too.
     pub contested: Vec<Settings>,
+    /// Whether the settings have had access rules, and have none now.
+    pub has_lost_rules: bool,
     /// What the operator should correct.
     pub problems: Vec<String>,
 }
@@ -126,7 +129,7 @@ impl Rows {
 
     /// The rows of a key in the order of its entries, each with its id.
     fn of(&self, key: &SharedKey) -> Vec<(&str, Option<Row>)> {
-        let own = self.0.iter().filter_map(|(name, text)| {
+        let own = self.0.iter().filter(|(name, _)| *name != FALLBACK_RULE).filter_map(|(name, text)| {
             let (name, id) = split(name);
             (name == key.name && key.is_list != id.is_empty()).then(|| (id, Row::decode(text)))
         });
@@ -154,7 +157,10 @@ impl Rows {
 
     /// The valid entries. In place of each other one, something that allows no more than it may have.
     pub fn usable(&self) -> Usable {
-        let (mut table, mut usable) = (Table::new(), Usable::default());
+        let (mut table, mut usable) = (
+            Table::new(),
+            Usable { has_lost_rules: self.0.contains_key(FALLBACK_RULE), ..Usable::default() },
+        );
         for key in &KEYS {
             let mut values = Vec::new();
             for (_, row) in self.of(key) {
@@ -258,6 +264,11 @@ impl Rows {
                 let text = self.0.get(&name).filter(|_| is_same).cloned();
                 wanted.insert(name, text.unwrap_or_else(|| new.encode()));
             }
+        }
+        let is_rule = |name: &String| split(name).0 == "access.rules";
+        let is_opened = wanted.contains_key("settings/access.open");
+        if self.0.keys().any(is_rule) && !wanted.keys().any(is_rule) && !is_opened {
+            wanted.insert(FALLBACK_RULE.to_owned(), FALLBACK_RULE_TEXT.to_owned());
         }
         let removed = self
             .0

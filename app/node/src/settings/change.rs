@@ -7,7 +7,7 @@ use std::time::Duration;
 use dockless_api::{SettingsApi as _, SettingsEdit, SettingsRefusal, SettingsRequest};
 use dockless_config::failure::Failure;
 use dockless_config::shared::history::{self, History};
-use dockless_config::shared::rows::Rows;
+use dockless_config::shared::rows::{Rows, Usable};
 use dockless_config::shared::{Document, Edit, OwnEdit};
 use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Rejection, WebhookCursor};
 use dockless_registry::scans::offered_scans;
@@ -264,7 +264,8 @@ fn validate(
         available,
     )?;
     let loaded = live.loader.all(shared, 1, &current.shared)?;
-    let shared = Arc::new(Loaded { contested: changed.usable().contested, ..loaded });
+    let Usable { contested, has_lost_rules, .. } = changed.usable();
+    let shared = Arc::new(Loaded { contested, has_lost_rules, ..loaded });
     let in_force = InForce::new(&live.loader, current.file.clone(), shared, Some(current)).valid()?;
     if !file.s3.keys.is_empty() && !file.s3.listen.is_empty() && !in_force.settings.has_logins() {
         return Err(Failure::usage(
@@ -297,8 +298,12 @@ fn start_of_webhooks(
 }
 
 impl LiveSettings {
-    /// After this node has founded a cluster: if its own configuration has accounts, all members get them.
+    /// After this node has founded a cluster: if its own configuration has logins, all members need some.
     pub(crate) async fn share_accounts(self: &Arc<Self>) -> Result<(), SettingsRefusal> {
+        if self.store_marks().await.is_err() {
+            // The task that keeps the marks may have come first.
+            self.store_marks().await?;
+        }
         if !self.shown().file.settings.access.accounts {
             return Ok(());
         }
@@ -312,7 +317,10 @@ impl LiveSettings {
     }
 
     /// Stores and applies changes; `false` if another change came first.
-    async fn store(self: &Arc<Self>, changes: Vec<AccountChange>) -> Result<bool, SettingsRefusal> {
+    pub(super) async fn store(
+        self: &Arc<Self>,
+        changes: Vec<AccountChange>,
+    ) -> Result<bool, SettingsRefusal> {
         match self.ledger.submit(Command::ChangeAccounts { changes }).await.map_err(unavailable)?.outcome {
             Ok(_) => self.clone().refresh().await.map(|()| true),
             Err(Rejection::AccountChanged { .. }) => Ok(false),

@@ -54,6 +54,8 @@ pub(super) struct Loaded {
     pub(super) ldap: Option<Part<Ldap, Arc<ldap::Ldap>>>,
     /// See [`Usable::contested`].
     pub(super) contested: Vec<Settings>,
+    /// See [`Usable::has_lost_rules`].
+    pub(super) has_lost_rules: bool,
     /// Why entries were left out.
     pub(super) problems: Vec<String>,
 }
@@ -94,7 +96,7 @@ impl Loader {
 
     /// Loads what can be used of the rows of the ledger.
     pub(super) fn usable(&self, usable: Usable, previous: &Loaded) -> Loaded {
-        let Usable { settings, refusals, contested, mut problems } = usable;
+        let Usable { settings, refusals, contested, has_lost_rules, mut problems } = usable;
         let mut policy = settings.trust.merged_rules(&*self.runtime.disk);
         if policy.iter().any(|rule| rule.list != 1 || rule.unreadable.is_some())
             && let Err(error) = settings.trust.rules(&*self.runtime.disk)
@@ -114,7 +116,7 @@ impl Loader {
                 .iter()
                 .map(|failure| format!("a setting in the ledger is left out: {}", failure.message)),
         );
-        Loaded { contested, problems, ..loaded }
+        Loaded { contested, has_lost_rules, problems, ..loaded }
     }
 
     fn load(
@@ -157,6 +159,7 @@ impl Loader {
                 openid,
                 ldap,
                 contested: Vec::new(),
+                has_lost_rules: false,
                 problems: Vec::new(),
             },
             failures,

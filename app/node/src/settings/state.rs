@@ -8,28 +8,31 @@ use dockless_config::failure::Failure;
 use dockless_config::shared::rows::{self, Rows};
 use dockless_meta::{LedgerError, RowKind, View};
 use dockless_registry::Source;
-use dockless_registry::access::AccessRules;
+use dockless_registry::access::{AccessRules, Rule};
 
 use super::loaded::{Loaded, Loader, Part, Provider};
+use super::marks::Marks;
 
 /// What the settings in force depend on in the ledger.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Stored {
     pub(super) rows: Rows,
     pub(super) has_users: bool,
+    pub(super) marks: Marks,
 }
 
 impl Stored {
     /// Changes whenever [`Stored::read`] may give something else.
     pub(super) fn revision(view: &View) -> Result<u64, LedgerError> {
         let [settings, orders] = rows::KINDS;
-        view.revision(&[settings, orders, RowKind::User])
+        view.revision(&[settings, orders, RowKind::User, RowKind::MemberProtection])
     }
 
     pub(super) fn read(view: &View) -> Result<Self, LedgerError> {
         Ok(Self {
             rows: Rows::read(view)?,
             has_users: !view.accounts(RowKind::User.prefix(), None, 1)?.is_empty(),
+            marks: Marks::read(view)?,
         })
     }
 }
@@ -45,6 +48,8 @@ pub(super) struct InForce {
     pub(super) mistake: Option<String>,
     /// The upstreams that this node does not use, because it has pushed images below their names.
     pub(super) left_out: Vec<String>,
+    /// Whether the configuration of this node or of another member has had access rules.
+    pub(super) file_had_rules: bool,
 }
 
 impl InForce {
@@ -62,11 +67,12 @@ impl InForce {
         }
         settings.restrict_until_valid();
         let left_out = previous.map(|previous| previous.left_out.clone()).unwrap_or_default();
+        let file_had_rules = previous.is_some_and(|previous| previous.file_had_rules);
         let previous = previous.map(|previous| previous.provider.as_slice()).unwrap_or_default();
         let openid = if file.settings.openid.issuer.is_some() { &file.openid } else { &shared.openid };
         let provider = openid.as_ref().map(|openid| loader.provider(&settings.openid, openid, previous));
         let provider = provider.and_then(|made| made.map_err(|failure| mistake = Some(failure.message)).ok());
-        Self { file, shared, settings, provider, mistake, left_out }
+        Self { file, shared, settings, provider, mistake, left_out, file_had_rules }
     }
 
     /// Fails with the mistake, if there is one.
@@ -77,12 +83,18 @@ impl InForce {
         }
     }
 
+    /// Whether there were access rules, and none is left.
+    pub(super) fn has_lost_rules(&self) -> bool {
+        self.settings.access.rules.is_empty() && (self.file_had_rules || self.shared.has_lost_rules)
+    }
+
     pub(super) fn access_rules(&self) -> AccessRules {
         if !self.settings.has_logins() {
             return AccessRules::open();
         }
         let issuers = own_first(&self.file.issuers, &self.shared.issuers, |issuer| &issuer.name);
-        let rules = AccessRules::new(self.settings.rules(), self.settings.access());
+        let rules = if self.has_lost_rules() { vec![Rule::for_nobody()] } else { self.settings.rules() };
+        let rules = AccessRules::new(rules, self.settings.access());
         let rules = rules.expect("each rule was validated, and their number is limited");
         rules
             .with_issuers(issuers)

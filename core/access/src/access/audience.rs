@@ -63,12 +63,13 @@ impl Access {
         let name = repository.as_str();
         let rules = self.rules.load();
         // The user `None` is an anonymous caller.
-        let by_configuration = rules.policy.allows(None, name, Action::Pull);
+        let is_public = guard.anonymous_caller(&directory).is_entitled(repository, Action::Pull);
+        let by_configuration = is_public && rules.policy.allows(None, name, Action::Pull);
         // `policy` applies to the users of the password file, and `account_policy` to all other users.
         let for_users = if guard.passwords.is_some() { &rules.policy } else { &rules.account_policy };
-        let visibility = if by_configuration || directory.public.allows(name, Action::Pull) {
+        let visibility = if is_public {
             Visibility::Public
-        } else if for_users.allows(Some(AUTHENTICATED), name, Action::Pull) {
+        } else if for_users.allows_login(AUTHENTICATED, name, Action::Pull) {
             Visibility::Internal
         } else {
             Visibility::Private

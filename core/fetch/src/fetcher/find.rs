@@ -99,8 +99,11 @@ impl Fetcher {
         repository: &RepositoryName,
         manifest: &Manifest,
     ) -> Result<(), Error> {
-        self.visibilities.check(repository, Some(&manifest.digest)).await;
-        match self.keep_copy(repository, manifest).await {
+        let stored = match self.visibilities.record_before(repository, &manifest.digest).await {
+            Ok(()) => self.keep_copy(repository, manifest).await,
+            unrecorded => unrecorded,
+        };
+        match stored {
             // On a full disk, the manifest is served without being stored.
             Err(Error::DiskFull) => Ok(()),
             result => result,

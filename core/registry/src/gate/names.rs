@@ -54,6 +54,27 @@ impl<'a> Gate<'a> {
         })
     }
 
+    /// Asks the upstream whether the cached repository that a read may mean is public, if the caller's permission
+    /// depends on that. Must precede the permission checks of the read.
+    pub fn confirm_public(
+        self,
+        asked: &'a RequestContext,
+        reference: Option<&'a Reference>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let fetcher = &self.registry.fetcher;
+            let Some(UpstreamName { repository, .. }) = fetcher.sources.upstream_name(asked) else { return };
+            if !self.caller.awaits_upstream(&repository) {
+                return;
+            }
+            // The upstream must not learn the names of this registry's own repositories.
+            let meant = self.registry.views.reader.meant(asked, reference).await.unwrap_or_default();
+            if meant.iter().any(|context| context.repository == repository) {
+                fetcher.visibilities.check(&repository, reference).await;
+            }
+        })
+    }
+
     /// The repository of an upstream registry that a request may mean, even if a local repository has the same name.
     #[must_use]
     pub fn upstream_name(self, asked: &RequestContext) -> Option<UpstreamName> {

@@ -206,3 +206,15 @@ spec:
           volumeMounts: [{ name: data, mountPath: /var/lib/dockless, mountPropagation: HostToContainer }]
       volumes: [{ name: data, hostPath: { path: {{ index . 3 | quote }}, type: DirectoryOrCreate } }]
 {{- end }}
+
+{{- /* Not empty if clients outside of Kubernetes reach the servers. */}}
+{{- define "dockless.isPublished" -}}
+{{- if or .Values.ingress.enabled (ne .Values.service.type "ClusterIP") }}true{{ end }}
+{{- end }}
+
+{{- /* Not empty if the values make clients log in. */}}
+{{- define "dockless.hasLogins" -}}
+{{- $inFile := regexMatch "(?m)^[^#]*\\b(htpasswd|realm)\\s*=|^[^#]*\\baccounts\\s*=\\s*true" (.Values.config | default "") }}
+{{- $inVariables := regexMatch "\"DOCKLESS_ACCESS_(ACCOUNTS|HTPASSWD|TOKEN_REALM)\"" (toJson .Values.env) }}
+{{- if or .Values.accounts.enabled $inFile $inVariables }}true{{ end }}
+{{- end }}

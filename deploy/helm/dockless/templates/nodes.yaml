@@ -75,6 +75,9 @@ spec:
             {{- if .Values.accounts.enabled }}
             - { name: DOCKLESS_ACCESS_ACCOUNTS, value: "true" }
             {{- end }}
+            {{- if or .Values.trustedNetwork (not (or (include "dockless.isPublished" .) (include "dockless.hasLogins" .))) }}
+            - { name: DOCKLESS_ACCESS_TRUSTED_NETWORK, value: "true" }
+            {{- end }}
             {{- with .Values.accounts.anonymous }}
             - name: DOCKLESS_ACCESS_RULES
               value: '[{ users = ["anonymous"], repositories = ["**"], actions = {{ toJson . }} }]'

@@ -5,6 +5,9 @@
 {{- if and .Values.accounts.anonymous (not .Values.accounts.enabled) }}
 {{- fail "accounts.anonymous needs accounts.enabled: without accounts, everybody may do everything" }}
 {{- end }}
+{{- if and .Values.servers.enabled (include "dockless.isPublished" .) (not (include "dockless.hasLogins" .)) (not .Values.trustedNetwork) }}
+{{- fail "an ingress, or a Service of another type than ClusterIP, would let clients outside of Kubernetes pull, push and delete without a login: set accounts.enabled=true, or trustedNetwork=true if all of them may" }}
+{{- end }}
 {{- if and $hasAgents (ne (include "dockless.podSecurity" .) "privileged") }}
 {{- fail "agents use the network and directories of their machines, which Pod Security forbids here: install them as a second release in a privileged namespace" }}
 {{- end }}

@@ -22,6 +22,12 @@ pub enum NotCaughtUp {
     /// The member is fetching or applying changes.
     #[error("this node is catching up with the accounts and settings of its swarm: try again in a moment")]
     Behind,
+    /// The member is new, and knows that its swarm has others.
+    #[error(
+        "this new member has not reached its swarm yet, so it does not know its logins and rules: start another member, \
+         or check the addresses in the token, `swarm.bootstrap` and the firewall"
+    )]
+    Unreached,
     /// The member knows of changes that it cannot store.
     #[error(
         "this node cannot store changes of the accounts of its swarm: free space on its disk, or see its log"
@@ -55,6 +61,7 @@ pub struct Freshness {
     contact_ms: AtomicU64,
     has_unstored: AtomicBool,
     is_isolated: AtomicBool,
+    is_unreached: AtomicBool,
     /// Wakes the requests that wait for a catch-up.
     changed: Arc<Notify>,
 }
@@ -68,6 +75,7 @@ impl Freshness {
             contact_ms: AtomicU64::new(0),
             has_unstored: AtomicBool::new(false),
             is_isolated: AtomicBool::new(false),
+            is_unreached: AtomicBool::new(false),
             changed,
             clock,
         }
@@ -107,6 +115,17 @@ impl Freshness {
     /// Sets the flag, and returns whether its value changed.
     pub(crate) fn set_isolated(&self, is_isolated: bool) -> bool {
         self.set(&self.is_isolated, is_isolated)
+    }
+
+    /// Whether the member is new, and has yet to get the rows of its swarm.
+    pub(crate) fn is_unreached(&self) -> bool {
+        self.is_unreached.load(SeqCst)
+    }
+
+    pub(crate) fn set_unreached(&self, is_unreached: bool) {
+        if self.is_unreached() != is_unreached {
+            self.set(&self.is_unreached, is_unreached);
+        }
     }
 
     fn set(&self, flag: &AtomicBool, value: bool) -> bool {

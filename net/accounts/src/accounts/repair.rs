@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dockless_meta::LedgerError;
@@ -52,6 +53,23 @@ impl Exchange {
 
     /// Catches up with a member that is current itself, or, if there is none, with all members that answer.
     pub async fn search(&self) -> Search {
+        let outcome = self.ask_members().await;
+        if outcome == Search::Done {
+            self.accounts.is_awaiting_rows.store(false, Ordering::SeqCst);
+        }
+        outcome
+    }
+
+    /// Whether a node without a token key must wait for the rows of other members, instead of beginning a swarm alone.
+    fn must_await_rows(&self) -> bool {
+        let discovery = &self.peers.discovery;
+        let expects_members =
+            discovery.members().is_empty() && discovery.expects_members() && !self.peers.is_only_member();
+        self.accounts.is_awaiting_rows.load(Ordering::SeqCst)
+            && (expects_members || !self.sharers().is_empty())
+    }
+
+    async fn ask_members(&self) -> Search {
         let clock = &self.accounts.runtime.clock;
         let peers = &self.peers;
         let is_new = self.accounts.store.read(|table| table.token_keys().is_empty()).await == Some(true);
@@ -153,6 +171,16 @@ impl Exchange {
             (table.token_keys().is_empty(), has_accounts && table.record(LOGINS_ROW).is_none())
         };
         let Some((lacks_key, lacks_logins)) = self.accounts.store.read(lacking).await else { return };
+        // The key would make the node count as established, also after a restart.
+        let is_unreached = lacks_key && self.must_await_rows();
+        self.accounts.freshness.set_unreached(is_unreached);
+        if is_unreached {
+            // A search that has found nobody is repeated when a member is in reach.
+            if self.sharers().iter().any(Member::is_ready) {
+                self.accounts.freshness.doubt();
+            }
+            return;
+        }
         let key = lacks_key.then(|| token_key_row(&self.accounts.runtime, exclusions));
         if !lacks_key && !lacks_logins {
             return;

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dockless_meta::LedgerError;
@@ -80,7 +81,10 @@ impl SharedAccounts {
             let problem = self.problem();
             // Keep waiting while the accounts are distrusted (they may have changes from an excluded machine), because
             // the accounts of another member can replace them.
-            let is_lasting = problem.is_some_and(|problem| problem != NotCaughtUp::Distrusted);
+            // A new member that is fetching its first rows will soon have them.
+            let is_fetching = problem == Some(NotCaughtUp::Unreached) && self.freshness.pending().is_some();
+            let is_lasting =
+                !is_fetching && problem.is_some_and(|problem| problem != NotCaughtUp::Distrusted);
             let left = until.saturating_sub(clock.monotonic());
             if is_lasting || left.is_zero() {
                 return Err(problem.unwrap_or(NotCaughtUp::Behind));
@@ -91,6 +95,9 @@ impl SharedAccounts {
 
     /// Why this node refuses clients for now.
     pub fn problem(&self) -> Option<NotCaughtUp> {
+        if self.is_shared() && self.freshness.is_unreached() {
+            return Some(NotCaughtUp::Unreached);
+        }
         if !self.is_shared() || !self.access.required() {
             return None;
         }
@@ -155,6 +162,8 @@ impl SharedAccounts {
             return Ok(());
         }
         self.freshness.doubt();
+        self.freshness.set_unreached(false);
+        self.is_awaiting_rows.store(!is_founder, Ordering::SeqCst);
         // The marker is the fingerprint of the swarm with which this node last shared its accounts.
         match store.marker()? {
             _ if is_founder => store.begin(Table::default(), swarm, |_| true).await?,

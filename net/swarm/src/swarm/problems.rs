@@ -60,7 +60,7 @@ const EXCLUDED: ProblemKind = ProblemKind {
 const UNREACHED: ProblemKind = ProblemKind::warning(
     "members",
     "this node has not reached its swarm yet",
-    "what is pushed here without a login is withdrawn if the swarm needs one",
+    "it lacks the images of the swarm",
     "start another member, or check the addresses in the token and the firewall",
 );
 

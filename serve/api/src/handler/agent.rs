@@ -1,6 +1,7 @@
 //! Requests to an agent, and those of agents to their cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dockless_agent::Agent;
 use dockless_common::auth::challenge::{self, TOKEN_PATH};
@@ -14,21 +15,45 @@ use dockless_common::reply;
 use dockless_common::swarm::SwarmAnswer;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::Error;
-use dockless_registry::access::{Caller, Credentials};
+use dockless_registry::access::{Caller, Credentials, Namespace};
 use dockless_rest::agents::SERVER_HEADER;
+use dockless_runtime::Clock;
 use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Version, header};
+use parking_lot::Mutex;
 
 use super::{Answer, Handler, Incoming, head, loopback};
 
-/// What the repositories of object storage begin with. Agents cannot read them.
-pub const BUCKETS_PREFIX: &str = dockless_registry::access::Namespace::Buckets.prefix();
+/// For how long the registry's answer holds as to whether it needs logins.
+const LOGINS_CHECKED_EVERY: Duration = Duration::from_secs(5);
 
 /// The role of a node that is an agent.
 pub(super) struct AgentRole {
     pub(super) agent: Arc<Agent>,
     is_local_only: bool,
+    /// Whether the registry had no logins at its last answer, and when it was last asked.
+    openness: Mutex<(bool, Option<Duration>)>,
+}
+
+impl AgentRole {
+    /// Whether its swarm or cluster has no logins. In an outage, the last answer holds.
+    pub(super) async fn is_in_front_of_open_registry(&self, clock: &dyn Clock) -> bool {
+        // Such an agent refuses other machines itself.
+        if self.is_local_only {
+            return false;
+        }
+        let (was_open, asked_at) = *self.openness.lock();
+        if asked_at.is_some_and(|at| clock.monotonic() < at + LOGINS_CHECKED_EVERY) {
+            return was_open;
+        }
+        let answer = self.agent.has_open_cluster().await;
+        let mut openness = self.openness.lock();
+        if let Some(is_open) = answer {
+            *openness = (is_open, Some(clock.monotonic()));
+        }
+        openness.0
+    }
 }
 
 impl dockless_admin::AgentState for AgentRole {
@@ -44,7 +69,7 @@ impl dockless_admin::AgentState for AgentRole {
 impl Handler {
     /// Lets `agent` answer all clients, once. With `is_local_only`, other machines get only health and metrics.
     pub fn set_agent(&self, agent: Arc<Agent>, is_local_only: bool) {
-        self.agent.get_or_init(|| AgentRole { agent, is_local_only });
+        self.agent.get_or_init(|| AgentRole { agent, is_local_only, openness: Mutex::default() });
     }
 
     /// The role, if a request is one for the agent.
@@ -133,14 +158,14 @@ impl Handler {
         Ok(response)
     }
 
-    /// Whether an agent of this node asks for images on its own behalf. It may only pull them.
+    /// Whether an agent of this node asks for images on its own behalf. It may only pull them, and no bucket or volume.
     pub(super) fn is_from_agent(&self, parts: &Parts, endpoint: &Endpoint) -> bool {
         if !self.access.required() {
             return false;
         }
         let Some(swarm) = &self.swarm else { return false };
         matches!(credentials(&parts.headers), Ok(Credentials::Bearer(token)) if swarm.api.is_agent(&token))
-            && endpoint.repository().is_some_and(|name| !name.as_str().starts_with(BUCKETS_PREFIX))
+            && endpoint.repository().is_some_and(|name| !Namespace::holds_data(name.as_str()))
     }
 
     /// As [`Handler::realm`]. An agent puts its own address in front of the path.

@@ -86,7 +86,7 @@ impl Handler {
             headers: &parts.headers,
             query,
             // Its permission for `shared` was checked above.
-            caller: Caller::anonymous(),
+            caller: Caller::member(),
             address: None,
             wanted: Vec::new(),
             realm: String::new(),

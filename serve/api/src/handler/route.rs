@@ -30,7 +30,7 @@ use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
 
-use super::{Answer, Handler, Incoming, head, loopback, ollama};
+use super::{Answer, FromOtherMachine, Handler, Incoming, head, loopback, ollama};
 
 /// The `Via` header of a node that queries the registry configured under `beside`. Two such nodes would query each
 /// other without end.
@@ -152,12 +152,16 @@ impl Handler {
     }
 
     async fn answer_dockyard(&self, path: &str, query: Query, request: Incoming<'_>) -> Answer {
-        let Incoming { parts, body, origin, record, .. } = request;
+        let Incoming { parts, body, connection, origin, record } = request;
         let Some((_, Some(root))) = self.volumes.get() else { return Err(ApiError::no_such_endpoint()) };
         record.route = "admin";
         record.body = Some(body.copy());
         let realm = self.realm(origin);
-        let caller = self.caller(None, parts, origin, &realm, &[]).await?;
+        let caller = if connection.admin {
+            Caller::administrator()
+        } else {
+            self.caller(None, parts, origin, &realm, &[]).await?
+        };
         record.identify(&caller);
         let mut call = self.call(query, parts, caller, origin, body);
         call.realm = realm;
@@ -257,7 +261,10 @@ impl Handler {
             headers: &parts.headers,
             query,
             host: origin.host.as_deref(),
-            caller: caller.at(origin.client).without(self.settings.barred),
+            caller: caller
+                .at(origin.client)
+                .on_other_machine(parts.extensions.get::<FromOtherMachine>().is_some())
+                .without(self.settings.barred),
             address: origin.client,
             wanted: Vec::new(),
             realm: String::new(),

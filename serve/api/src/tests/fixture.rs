@@ -17,7 +17,7 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use serde_json::Value;
 
-use crate::{Handler, HandlerParts, NodeFacts, Settings, Telemetry};
+use crate::{Handler, HandlerParts, NodeFacts, OpenTo, Settings, Telemetry};
 
 /// The users `alice:secret` and `bob:hunter2`, with bcrypt at its lowest cost.
 const HTPASSWD: &str = "alice:$2y$05$pmSmFUWRsxz8WqigIjVXquFkHN1JWSYnpOqQZBRRpAqEfR2f.0k06\n\
@@ -38,14 +38,25 @@ pub(super) struct Answer {
     pub(super) body: Bytes,
 }
 
+/// The client of the tests is on another machine.
+pub(super) fn trusting() -> Settings {
+    Settings { open_to: OpenTo::Network, ..Settings::default() }
+}
+
 impl Node {
+    /// A node without access control that serves these clients.
+    pub(super) fn open_to(open_to: OpenTo) -> Self {
+        let settings = Settings { open_to, ..Settings::default() };
+        Self::new(Simulation::new(7), Access::anonymous(), settings, Default::default(), Vec::new())
+    }
+
     /// A node without access control.
     pub(super) fn open() -> Self {
         let simulation = Simulation::new(7);
         Self::new(
             simulation,
             Access::anonymous(),
-            Settings::default(),
+            trusting(),
             dockless_registry::Settings::default(),
             Vec::new(),
         )
@@ -53,7 +64,7 @@ impl Node {
 
     /// A node without access control, with other settings of the registry.
     pub(super) fn with(registry: dockless_registry::Settings) -> Self {
-        Self::new(Simulation::new(7), Access::anonymous(), Settings::default(), registry, Vec::new())
+        Self::new(Simulation::new(7), Access::anonymous(), trusting(), registry, Vec::new())
     }
 
     /// A node where alice may do everything, bob may pull `team/**`, and everybody may pull `public/**`.

@@ -113,7 +113,10 @@ impl TokenRequest<'_> {
             }
         }
         let refusal = match self.access.authenticate_from(shown, self.address).await {
-            Ok(caller) => return Ok(caller),
+            Ok(caller) => {
+                self.confirm_public(&caller, &pulled).await;
+                return Ok(caller);
+            }
             Err(refusal) => refusal,
         };
         // A guest must see the failure, to serve its user from the cache.
@@ -123,6 +126,13 @@ impl TokenRequest<'_> {
             return self.reader_of_public(&pulled, may_be_for_hub).await.ok_or(refusal);
         }
         Err(refusal)
+    }
+
+    /// Lets upstreams confirm that these repositories are public, where the caller's token depends on that.
+    async fn confirm_public(&self, caller: &Caller, pulled: &[RepositoryName]) {
+        for name in pulled {
+            self.registry.gate(caller).confirm_public(&RequestContext::anonymous(name), None).await;
+        }
     }
 
     /// Whether one of these repositories exists in the registry, or may exist.
@@ -158,6 +168,7 @@ impl TokenRequest<'_> {
     /// The anonymous caller, if that may pull these repositories. Only `of_mirror` may names stand for mirrored ones.
     async fn reader_of_public(&self, pulled: &[RepositoryName], of_mirror: bool) -> Option<Caller> {
         let nobody = self.access.authenticate(Credentials::None).await.ok()?;
+        self.confirm_public(&nobody, pulled).await;
         let is_public = |name: &RepositoryName| {
             let full = if of_mirror { self.full_name(name) } else { None };
             nobody.may(full.as_ref().unwrap_or(name), Action::Pull)
@@ -183,7 +194,13 @@ impl TokenRequest<'_> {
                 record.claimed = Some(audit::shown(&user));
                 self.authenticate(Credentials::Basic { user, password }, &form).await
             }
-            Some("refresh_token") => self.access.redeem(form.get("refresh_token").unwrap_or_default()).await,
+            Some("refresh_token") => {
+                let caller = self.access.redeem(form.get("refresh_token").unwrap_or_default()).await;
+                if let Ok(caller) = &caller {
+                    self.confirm_public(caller, &pulled_repositories(&form)).await;
+                }
+                caller
+            }
             _ => {
                 let message = "grant_type is neither password nor refresh_token";
                 return Err(ApiError::bad(ErrorCode::Unsupported, message));

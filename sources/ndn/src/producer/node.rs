@@ -49,7 +49,9 @@ impl NodeParts {
             return Ok(None);
         };
         // `is_served` has checked that everybody may pull from the repository.
-        let (reader, context) = (Caller::reader(), RequestContext::anonymous(&repository));
+        let reader = Caller::reader().on_other_machine(true);
+        let context =
+            RequestContext { principal: reader.principal(), ..RequestContext::anonymous(&repository) };
         match self.registry.gate(&reader).blob(&context, &digest, ClientInfo::default()).await {
             Ok((content, _)) => {
                 self.open.insert(blob.clone(), (now, content.clone()));
