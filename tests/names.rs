@@ -2,6 +2,7 @@
 
 mod earlier;
 mod entrances;
+mod reserved;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -33,8 +33,8 @@ async fn changes_without_effect_and_refused_pushes_are_explained() {
     let machine = node("access.accounts = true");
     let password = machine.add_user("bob");
     machine.ok("org add acme");
+    machine.run(&["org", "member", "acme", "nobody"]).expect(3).assert_stderr("no user nobody");
     for (command, note) in [
-        ("org member acme nobody", Some("no user nobody")),
         ("org member acme bob", None),
         ("public add acme", Some("'acme/**'")),
         ("public add acme/site", None),

@@ -49,11 +49,19 @@ async fn rights_follow_the_groups_of_the_last_login() {
 }
 
 #[tokio::test]
-async fn groups_expire_without_a_login() {
+async fn tokens_pause_without_a_login() {
     let site = Site::start_with(&binary(), "openid.groups_valid_for = '3s'").await;
     site.run("org team acme web --group web --grant acme/**=push");
     let token = token_of(&site, "dana~web").await;
-    until("the groups have expired", async || rights(&site, "dana", &token).await == [403; 3]).await;
+    until("the token pauses", async || rights(&site, "dana", &token).await == [401; 3]).await;
+    let users = site.run("user ls");
+    assert!(
+        users["users"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|user| user["name"] == "dana" && user["paused"] == true)
+    );
     site.openid("dana~web").await.expect(303);
     site.client("dana", &token).get("/v2/acme/app/manifests/1").send().await.expect(200);
 }

@@ -59,7 +59,7 @@ async fn a_robot_keeps_its_secret_when_its_permissions_change_and_shows_its_last
 fn an_organisation_keeps_an_owner_and_takes_no_impossible_member() {
     let (node, _) = with_acme();
     node.run(&["org", "member", "acme", "olga"]).expect(1).assert_stderr("the only owner");
-    node.run(&["org", "member", "acme", "Bob"]).expect(1).assert_stderr("there is no user");
+    node.run(&["org", "member", "acme", "Bob"]).expect(3).assert_stderr("there is no user");
 }
 
 #[tokio::test]

@@ -71,6 +71,7 @@ async fn organisations_and_public_repositories_are_managed() {
     let data = node.data();
     on(&data, &["user", "add", "alice"]).expect(0).assert_stderr("shown only now");
     on(&data, &["org", "add", "acme", "--owner", "alice"]).expect(0);
+    on(&data, &["user", "add", "bob"]).expect(0);
     on(&data, &["org", "member", "acme", "bob"]).expect(0);
     on(&data, &["org", "team", "acme", "web", "--member", "bob", "--grant", "acme/web/**=push"]).expect(0);
     on(&data, &["org", "team", "acme", "web", "--grant", "other/**=push"])
@@ -153,8 +154,9 @@ fn what_passes_to_the_next_owner_of_a_name_is_named() {
     node.add_user("root");
     node.add_user("sam");
     node.ok("public add sam/**");
-    for command in ["rm", "add"] {
-        let changed = node.run(&["user", command, "sam"]).expect(0);
+    let removed = node.run(&["user", "rm", "sam"]).expect(0);
+    node.run(&["user", "add", "sam"]).expect(1).assert_stderr("the name sam is reserved");
+    for changed in [removed, node.run(&["user", "add", "sam", "--take-over"]).expect(0)] {
         changed.assert_stderr("sam/** stays public");
         changed.assert_stderr("`access.administrators` names sam");
     }

@@ -8,7 +8,9 @@ use dockless_testkit::{ImageBuilder, Process, pull};
 fn node_with_team() -> Process {
     let node = Process::start(&Options { arguments: vec!["--accounts".to_owned()], ..Options::default() });
     for command in [
+        "user add alice",
         "user add bob",
+        "user add carla",
         "org add acme --owner alice",
         "org team acme dev --grant acme/**=push",
         "org team-member acme dev bob",

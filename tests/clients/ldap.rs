@@ -147,9 +147,46 @@ fn names_stay_text_and_an_empty_password_never_binds() {
     for user in ["library", "team", "dana"] {
         contains_all(&text(log_in(&node, user, PASSWORD).expect(401)), &["dockless user link"]);
     }
-    contains_all(&text(log_in_to_console(&node, "team").expect(403)), &["has repositories"]);
-    node.command("user add team --ldap").ok();
+    contains_all(&text(log_in_to_console(&node, "team").expect(403)), &["images below team/"]);
+    node.command("user add team --ldap --take-over").ok();
     log_in(&node, "team", PASSWORD).expect(200);
+}
+
+#[test]
+fn a_group_counts_by_its_dn_or_by_a_name_that_no_other_group_has() {
+    let (slapd, node) = (Slapd::new(), Node::start());
+    let servers = [format!("ldaps://127.0.0.1:{}", slapd.tls_port)];
+    slapd.change(&format!(
+        "dn: ou=clubs,ou=groups,dc=example,dc=org\nobjectClass: organizationalUnit\n\n\
+         dn: cn=Platform,ou=clubs,ou=groups,dc=example,dc=org\nobjectClass: groupOfNames\n\
+         cn: cn=platform,ou=groups,dc=example,dc=org\nmember: {}\n",
+        dn("Carol")
+    ));
+    let statuses = || {
+        ["bob", "carol"]
+            .map(|user| get(&node, "/api/v1/status", ("authorization", &basic(user, PASSWORD))).status)
+    };
+    connect(&node, &slapd, &servers, "");
+    assert_eq!(statuses(), [403, 403]);
+    connect(&node, &slapd, &servers, "administrator_groups = ['CN=platform, ou=groups,dc=example,dc=org']");
+    assert_eq!(statuses(), [200, 403]);
+    connect(&node, &slapd, &servers, "administrator_groups = ['cn=platform,ou=groups,dc=example,dc=org']");
+    assert_eq!(statuses(), [200, 403]);
+}
+
+#[test]
+fn an_account_that_has_ended_loses_its_tokens() {
+    let (slapd, node) = (Slapd::new(), Node::start());
+    connect(&node, &slapd, &[format!("ldaps://127.0.0.1:{}", slapd.tls_port)], "check_every = '1s'");
+    log_in(&node, "carol", PASSWORD).expect(200);
+    let token = token(&node, "carol");
+    log_in(&node, "carol", &token).expect(200);
+    // Only the control "relax rules" lets a client write this attribute.
+    slapd.change(&format!(
+        "dn: {}\ncontrol: 1.3.6.1.4.1.4203.666.5.12\nchangetype: modify\nadd: pwdEndTime\npwdEndTime: 20240101000000Z\n",
+        dn("Carol")
+    ));
+    until("the token is refused", || log_in(&node, "carol", &token).status == 401);
 }
 
 #[test]

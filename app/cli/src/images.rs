@@ -12,4 +12,5 @@ pub(crate) mod rm;
 pub(crate) mod scan;
 pub(crate) mod tag;
 pub(crate) mod tags;
+pub(crate) mod unreserve;
 pub(crate) mod vulnerable;

@@ -29,7 +29,7 @@ use self::admin_client::addresses;
 use self::disk::{backup, du, fsck, garbage_collect, gc, prune, restore, storage};
 use self::host::{check, commit, kubernetes, mirror, mount, snapshotter, trust, volume};
 use self::images::{
-    about, bin, changes, files, history, inspect, ls, rename, rm, scan, tag, tags, vulnerable,
+    about, bin, changes, files, history, inspect, ls, rename, rm, scan, tag, tags, unreserve, vulnerable,
 };
 use self::members::{cluster, join, ndn, swarm};
 use self::node::{
@@ -119,6 +119,8 @@ enum Commands {
     Bin(bin::Bin),
     /// Give a repository another name
     Rename(rename::Rename),
+    /// Free the name of a removed repository
+    Unreserve(unreserve::Unreserve),
     /// Sign an image for cosign and notation
     Sign(sign::Sign),
     /// Check the signatures of an image, and show who signed
@@ -454,6 +456,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::Rm(rm) => block_on(rm.run()),
         Commands::Bin(bin) => block_on(bin.run()),
         Commands::Rename(rename) => block_on(rename.run()),
+        Commands::Unreserve(unreserve) => block_on(unreserve.run()),
         Commands::Sign(sign) => block_on(sign.run()),
         Commands::Verify(verify) => block_on(verify.run()),
         Commands::Du(du) => block_on(du.run()),

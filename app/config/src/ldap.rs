@@ -37,8 +37,8 @@ pub struct Ldap {
     name_attribute: String,
     /// A further condition for users, such as `(objectClass=person)`. Whoever no longer meets it loses access.
     user_filter: Option<String>,
-    /// The DN below which groups are searched. A group is known by its `cn`, so whoever can create groups there can
-    /// give permissions here. If not set: `ldap.user_base`.
+    /// The DN below which groups are searched. A group is named by its DN, or by its `cn` if no other group there has
+    /// it. If not set: `ldap.user_base`.
     group_base: Option<String>,
     /// Finds the groups of a user. `{dn}` stands for the DN of the user, and `{user}` for the name. For the nested
     /// groups of Active Directory: `(member:1.2.840.113556.1.4.1941:={dn})`.

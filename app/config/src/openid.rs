@@ -27,11 +27,10 @@ pub struct OpenId {
     pub(crate) client_secret: Option<Secret>,
     /// A file with the value of `openid.client_secret`.
     pub(crate) client_secret_file: Option<PathBuf>,
-    /// The claim with the user name. For an e-mail address, the part before the `@` is used. Without this claim, a
-    /// new account is named after `email` or `name`.
+    /// The claim with the user name. Without this claim, a new account is named after `email` or `name`.
     pub(crate) name_claim: String,
-    /// The domains of your users' addresses, such as `example.org`. If set, a first login needs a verified address or a user
-    /// name in one of them. Set it if the provider also knows people outside your team.
+    /// The domains of your users' addresses, such as `example.org`. Only an address in one of them stands for the name
+    /// before its `@`. If set, a first login needs a verified address or a user name in one of them.
     pub domains: Vec<String>,
     /// The claim with the user's groups. Dots select nested claims, as in `realm_access.roles`.
     pub(crate) groups_claim: String,
@@ -41,7 +40,8 @@ pub struct OpenId {
     pub(crate) allowed_groups: Vec<String>,
     /// The members of these groups are administrators.
     pub(crate) administrator_groups: Vec<String>,
-    /// How long the groups from a user's last login stay valid, also for the user's tokens; `never` means no limit.
+    /// How long a login at the provider confirms a user and the groups. After that, the user's tokens, robots and
+    /// password pause until the next login there. `never` means no limit.
     pub(crate) groups_valid_for: PeriodOrNever,
     /// The name of the provider on the login button.
     pub label: String,

@@ -152,7 +152,6 @@ impl Access {
             passwords: passwords.clone(),
             no_file: Arc::new(Htpasswd::empty()),
             accounts: Accounts::new(runtime.clone(), current.clone(), passwords),
-            namespaces: std::sync::OnceLock::new(),
             logins: Logins::new(runtime.clone(), &settings),
             last_uses: Arc::default(),
             throttle: Throttle::new(runtime.clock.clone()),

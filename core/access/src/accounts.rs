@@ -9,11 +9,12 @@
 
 mod administrators;
 mod callers;
+mod confirmation;
 mod expiry;
 mod groups;
-mod leftovers;
 pub(crate) mod name;
 mod public_key;
+mod reserved;
 mod robots;
 #[cfg(test)]
 mod tests;
@@ -23,7 +24,7 @@ mod workload;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
 use dockless_oci::RepositoryName;
 use dockless_runtime::entropy::hex_id;
@@ -45,6 +46,8 @@ use crate::rules::CurrentRules;
 use crate::secret;
 
 pub use public_key::PublicKey;
+pub(crate) use reserved::NameUse;
+pub use reserved::{IfReserved, Namespaces};
 
 /// Maximum number of wildcard patterns among the public repositories. Each request tries them all.
 pub const PUBLIC_PATTERNS_MAX: usize = 1_000;
@@ -152,6 +155,8 @@ pub struct Accounts {
     runtime: Runtime,
     /// Set when the ledger is open.
     pub(crate) store: OnceLock<Arc<dyn AccountStore>>,
+    /// Set when the registry is open.
+    pub(crate) namespaces: OnceLock<Weak<dyn Namespaces>>,
     /// The cached result of the last successful read.
     loaded: RwLock<Arc<Directory>>,
     /// Held while the rows are read. Contains the sequence number of the last read whose result was cached.
@@ -182,6 +187,7 @@ impl Accounts {
             public_patterns: Pool::new(&runtime, &PUBLIC_PATTERNS, PUBLIC_PATTERNS_MAX as u64),
             runtime,
             store: OnceLock::new(),
+            namespaces: OnceLock::new(),
             loaded: RwLock::default(),
             rules,
             passwords,
@@ -343,6 +349,7 @@ impl Accounts {
         name: &'a str,
         password: Option<&'a str>,
         administrator: bool,
+        if_reserved: IfReserved,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             require_administrator(caller)?;
@@ -353,8 +360,14 @@ impl Accounts {
                 None => None,
             };
             let user = User { password, administrator, created_ms: self.now_ms(), ..User::default() };
+            // An administrator reaches all repositories, whatever the name.
+            let if_reserved = if administrator { IfReserved::TakeOver } else { if_reserved };
+            let used = self.use_to_check(name, if_reserved).await?;
             self.update_confirmed(|directory| {
                 check_free(directory, name)?;
+                if let Some(used) = used {
+                    self.check_unreserved(directory, name, used, &format!("user add {name}"))?;
+                }
                 Ok((vec![(format!("{USER}{name}"), Some(encode(&user)))], ()))
             })
             .await
@@ -371,8 +384,7 @@ impl Accounts {
             self.update_confirmed(|directory| {
                 known_user(directory, name)?;
                 self.keep_an_administrator(directory, caller, &in_file, (name, None))?;
-                let mut rows = vec![(format!("{USER}{name}"), None)];
-                rows.extend(delete_tokens(directory, |token| token.owner == name));
+                let mut rows = remove_account(directory, USER, name);
                 for (key, organisation) in &directory.organisations {
                     let mut changed = organisation.clone();
                     changed.members.remove(name);
@@ -500,13 +512,22 @@ impl Accounts {
         caller: &'a Caller,
         name: &'a str,
         owner: Option<&'a str>,
+        if_reserved: IfReserved,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             require_administrator(caller)?;
             name::check(name)?;
             let created_ms = self.now_ms();
+            let used = self.use_to_check(name, if_reserved).await?;
+            let is_owner_in_file = self.is_in_file(owner.unwrap_or_default()).await;
             self.update_confirmed(|directory| {
                 check_free(directory, name)?;
+                if let Some(used) = used {
+                    self.check_unreserved(directory, name, used, &format!("org add {name}"))?;
+                }
+                if let Some(owner) = owner {
+                    check_member(directory, owner, is_owner_in_file)?;
+                }
                 let members = owner.map(|owner| (owner.to_owned(), Role::Owner)).into_iter().collect();
                 let organisation = Organisation { created_ms, members, ..Organisation::default() };
                 Ok((vec![(format!("{ORGANISATION}{name}"), Some(encode(organisation)))], ()))
@@ -523,20 +544,7 @@ impl Accounts {
                 if !directory.organisations.contains_key(name) {
                     return Err(unknown_organisation(name));
                 }
-                let mut rows = vec![(format!("{ORGANISATION}{name}"), None)];
-                rows.extend(delete_tokens(directory, |token| token.owner == name));
-                // Robots of other owners may have grants in this organisation. Remove these grants, so that the robots
-                // get no access to the repositories of a later account with the same name.
-                for (id, token) in &directory.tokens {
-                    let key = format!("{TOKEN}{id}");
-                    let has_grants_here = reached_by(&token.record).any(|namespace| namespace == name);
-                    if has_grants_here && rows.iter().all(|(deleted_key, _)| *deleted_key != key) {
-                        let mut record = token.record.clone();
-                        record.grants.retain(|grant| namespace_of(grant.repositories.as_str()) != name);
-                        rows.push((key, Some(encode(record))));
-                    }
-                }
-                Ok((rows, ()))
+                Ok((remove_account(directory, ORGANISATION, name), ()))
             })
             .await
         })
@@ -552,10 +560,11 @@ impl Accounts {
         role: Option<Role>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            if role.is_some() {
-                self.check_new_member(member)?;
-            }
-            self.change_organisation(caller, organisation, |organisation| {
+            let is_in_file = self.is_in_file(member).await;
+            self.change_organisation(caller, organisation, |directory, organisation| {
+                if role.is_some() {
+                    check_member(directory, member, is_in_file)?;
+                }
                 let owners = organisation.members.iter().filter(|(_, role)| **role == Role::Owner);
                 let is_only_owner = owners.map(|(name, _)| name).eq([member]);
                 if is_only_owner && role != Some(Role::Owner) {
@@ -577,17 +586,16 @@ impl Accounts {
         })
     }
 
-    fn check_new_member(&self, member: &str) -> Result<()> {
-        if member.is_empty() || member.len() > crate::htpasswd::USER_BYTES_MAX {
-            return Err(AccountError::Invalid("a member needs the name of a user".into()));
+    /// Whether a user of the accounts or the password file has this name.
+    pub async fn has_user(&self, name: &str) -> bool {
+        self.is_in_file(name).await || self.current().await.users.contains_key(name)
+    }
+
+    async fn is_in_file(&self, name: &str) -> bool {
+        match &self.passwords {
+            Some(passwords) => passwords.has_now(name).await,
+            None => false,
         }
-        // Without a password file, every user has a valid account name, so refuse any other name.
-        if self.passwords.is_none() && name::check(member).is_err() {
-            return Err(AccountError::Invalid(format!(
-                "there is no user {member:?}: names have only lower-case letters, digits, '.', '_' and '-'"
-            )));
-        }
-        Ok(())
     }
 
     /// Adds a user to a team, and also to the organisation if necessary. If `is_member` is `false`, removes the user
@@ -601,14 +609,13 @@ impl Accounts {
         is_member: bool,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            if is_member {
-                self.check_new_member(member)?;
-            }
-            self.change_organisation(caller, organisation, |organisation| {
+            let is_in_file = self.is_in_file(member).await;
+            self.change_organisation(caller, organisation, |directory, organisation| {
                 let Some(Team { members, .. }) = organisation.teams.get_mut(team) else {
                     return Err(AccountError::Unknown(format!("there is no team {team}")));
                 };
                 if is_member {
+                    check_member(directory, member, is_in_file)?;
                     members.insert(member.to_owned());
                     organisation.members.entry(member.to_owned()).or_insert(Role::Member);
                 } else if !members.remove(member) {
@@ -641,7 +648,7 @@ impl Accounts {
                 }
             }
             let at_arrival = OnceLock::new();
-            self.change_organisation(caller, organisation, |organisation| {
+            self.change_organisation(caller, organisation, |_, organisation| {
                 let stored_groups = organisation.groups.remove(name).unwrap_or_default();
                 match &team {
                     Some((team, groups)) => {
@@ -681,13 +688,13 @@ impl Accounts {
         &self,
         caller: &Caller,
         name: &str,
-        change: impl Fn(&mut Organisation) -> Result<()>,
+        change: impl Fn(&Directory, &mut Organisation) -> Result<()>,
     ) -> Result<()> {
         self.update_confirmed(|directory| {
             require_owner(directory, caller, name)?;
             let organisation = directory.organisations.get(name).ok_or_else(|| unknown_organisation(name))?;
             let mut changed = organisation.clone();
-            change(&mut changed)?;
+            change(directory, &mut changed)?;
             Ok((vec![(format!("{ORGANISATION}{name}"), Some(encode(changed)))], ()))
         })
         .await
@@ -1084,6 +1091,35 @@ fn check_reach(directory: &Directory, caller: &Caller, owner: &str, grants: &[Gr
 /// which the robot has a grant.
 fn may_revoke(directory: &Directory, caller: &Caller, token: &Token) -> bool {
     reached_by(token).chain([token.owner.as_str()]).any(|name| require_owner(directory, caller, name).is_ok())
+}
+
+/// The row changes that remove a user or organisation with its tokens. `prefix` is that of the account's row.
+fn remove_account(directory: &Directory, prefix: &str, name: &str) -> Vec<(String, Option<String>)> {
+    let mut rows = vec![(format!("{prefix}{name}"), None), reserved::note_removal(name)];
+    rows.extend(delete_tokens(directory, |token| token.owner == name));
+    // Robots of other owners may have grants in this namespace. Remove these grants, so that the robots get no access to
+    // the repositories of a later account with the same name.
+    for (id, token) in &directory.tokens {
+        let key = format!("{TOKEN}{id}");
+        let has_grants_here = reached_by(&token.record).any(|namespace| namespace == name);
+        if has_grants_here && rows.iter().all(|(deleted_key, _)| *deleted_key != key) {
+            let mut record = token.record.clone();
+            record.grants.retain(|grant| namespace_of(grant.repositories.as_str()) != name);
+            rows.push((key, Some(encode(record))));
+        }
+    }
+    rows
+}
+
+/// Checks that a new member or owner exists, so that the membership cannot fall to whoever gets the name later.
+fn check_member(directory: &Directory, member: &str, is_in_file: bool) -> Result<()> {
+    if is_in_file || directory.users.contains_key(member) {
+        return Ok(());
+    }
+    let member: String = member.chars().take(2 * name::CHARS_MAX).flat_map(char::escape_debug).collect();
+    Err(AccountError::Unknown(format!(
+        "there is no user {member}: the user must log in once, or an administrator must run `dockless user add`"
+    )))
 }
 
 fn remove_from_teams(organisation: &mut Organisation, member: &str) {

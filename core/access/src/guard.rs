@@ -10,14 +10,13 @@ mod workload;
 pub(crate) mod ldap;
 
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{BoxFuture, Runtime};
 
-use self::ldap::Namespaces;
 use super::accounts::Accounts;
 use super::caller::{Caller, LoginToken, TokenGrant};
 use super::error::Refusal;
@@ -28,7 +27,6 @@ use super::login::Logins;
 use super::logouts::Logouts;
 use super::passwords::Passwords;
 use super::rows::directory::Directory;
-use super::rows::record::User;
 use super::rules::CurrentRules;
 use super::scope::ScopeClaim;
 use super::secret;
@@ -47,8 +45,6 @@ pub(super) struct Guard {
     /// An empty password file, used on nodes that have none.
     pub(super) no_file: Arc<Htpasswd>,
     pub(super) accounts: Accounts,
-    /// Tells whether a name already has repositories. The first login of an LDAP user needs this lookup.
-    pub(super) namespaces: OnceLock<Weak<dyn Namespaces>>,
     pub(super) logins: Logins,
     pub(super) last_uses: Arc<LastUses>,
     pub(super) throttle: Throttle,
@@ -135,6 +131,7 @@ impl Guard {
         }
         let caller = self.accounts.user_caller(&file, &directory, user).ok_or(Refusal::Invalid)?;
         attempt.succeed();
+        self.check_confirmed(&file, &directory, user, None)?;
         Ok(caller)
     }
 
@@ -204,11 +201,26 @@ impl Guard {
             }
             directory = self.accounts.current().await;
         }
+        self.check_confirmed(&file, &directory, user, via)?;
         let caller = self
             .known_in(&file, &directory, user, via)
             .ok_or_else(|| unavailable_if_unreadable(Refusal::Invalid))?;
         self.last_uses.note(&caller, self.runtime.clock.unix_ms());
         Ok(caller)
+    }
+
+    /// Refuses a login that waits for the OpenID provider to confirm a user.
+    fn check_confirmed(
+        &self,
+        file: &Htpasswd,
+        directory: &Directory,
+        user: &str,
+        via: Option<&str>,
+    ) -> Result<(), Refusal> {
+        // The account of this name says nothing about another person in the password file.
+        let is_other_person = via.is_none()
+            && directory.account(user).is_some_and(|account| account.is_shadowed(file.hash(user).is_some()));
+        if is_other_person { Ok(()) } else { self.accounts.check_confirmed(directory, user, via) }
     }
 
     /// The part of `known` that needs no I/O. `None` if the user or the token can no longer log in.
@@ -222,16 +234,17 @@ impl Guard {
         let Some(id) = via else { return self.accounts.user_caller(file, directory, user) };
         let token =
             directory.token(id, self.runtime.clock.unix_ms()).filter(|token| token.record.user() == user)?;
-        let owner = &token.record.owner;
-        // The owner's account is unusable if another person has its name in the password file, or if the settings no
-        // longer admit the owner.
-        let is_unusable = |account: &User| {
-            account.is_shadowed(file.hash(owner).is_some()) || self.accounts.is_excluded(account)
+        // An account is unusable if another person has its name in the password file, or if the settings no longer
+        // admit its user. That also stops the tokens that were made with its tokens.
+        let is_unusable = |owner: &str| {
+            directory.user(owner).is_some_and(|account| {
+                account.is_shadowed(file.hash(owner).is_some()) || self.accounts.is_excluded(account)
+            })
         };
         let workload = token.record.workload.as_ref();
         let has_lost_issuer =
             workload.is_some_and(|workload| !self.rules.load().issuer_names().contains(&workload.issuer));
-        if directory.user(owner).is_some_and(is_unusable) || has_lost_issuer {
+        if directory.lineage(id).any(|token| is_unusable(&token.owner)) || has_lost_issuer {
             return None;
         }
         let expires_ms = token.record.expires_ms;

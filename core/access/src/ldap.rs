@@ -5,6 +5,7 @@ mod cache;
 mod connection;
 mod error;
 mod filter;
+mod groups;
 mod person;
 
 use std::panic::AssertUnwindSafe;
@@ -105,7 +106,7 @@ enum OwnedQuery {
 
 /// The result of a query.
 pub(crate) enum Found {
-    Person(Person),
+    Person(Box<Person>),
     /// There is no such person, or the entry is disabled.
     Nobody,
     WrongPassword,

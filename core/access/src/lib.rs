@@ -40,12 +40,12 @@ mod workload;
 pub use access::{Access, Credentials, IssuedToken, LINK_LIFETIME};
 pub use access::{AccessChange, Audience, Comparison, Difference, Reader, Visibility, without_secrets};
 pub use accounts::{
-    AccountError, Accounts, NewToken, PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX, PublicKey, TOKENS_MAX,
-    TokenRequest,
+    AccountError, Accounts, IfReserved, Namespaces, NewToken, PASSWORD_CHARS_MIN, PUBLIC_PATTERNS_MAX,
+    PublicKey, TOKENS_MAX, TokenRequest,
 };
 pub use caller::{Caller, Principal};
 pub use error::{OpenError, Refusal, ScopesTooLong};
-pub use guard::ldap::{Namespaces, PasswordHistory};
+pub use guard::ldap::PasswordHistory;
 pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use issuer::{NoSigningKey, TokenServer, TokenSigner, VerifyingKey};
 pub use key::{KeyError, TOKEN_KEY_FILE, open_or_create_key};

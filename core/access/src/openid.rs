@@ -35,8 +35,8 @@ pub struct BegunLogin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvenUser {
     pub identity: Identity,
-    /// The user's name at the provider. Of an email address, only the part before the `@` is kept. The name matters
-    /// only at the first login.
+    /// The user's name at the provider. An email address loses its domain only if it is verified and in one of the
+    /// operator's domains. The name matters only at the first login.
     pub name: String,
     /// How far the name can be relied on.
     pub proof: NameProof,
@@ -51,9 +51,6 @@ pub enum NameProof {
     ForeignDomain,
     /// Anybody could have chosen the name. It may be given to a new account, but never selects an existing account.
     Unverified,
-    /// The name comes from a verified email address in a domain that the operator has not listed. Such a name is not
-    /// enough to select an administrator's account.
-    AnyDomain,
     /// The name is the provider's user name, or comes from an address in one of the operator's domains.
     Verified,
 }

@@ -383,6 +383,16 @@ pub trait Source: Send + Sync {
         Ok(None)
     }
 
+    /// Whether this registry is taking a repository over from the source, so that its name is the registry's own.
+    async fn hands_over(&self, _repository: &RepositoryName) -> Result<bool, SourceError> {
+        Ok(false)
+    }
+
+    /// Whether the source hands over a repository below `namespace/` that [`Source::repositories`] does not list.
+    async fn hands_over_below(&self, _namespace: &str) -> Result<bool, SourceError> {
+        Ok(false)
+    }
+
     /// The repositories that the source offers to a user, unsorted and without duplicates.
     async fn repositories(&self, _principal: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
         Ok(Vec::new())

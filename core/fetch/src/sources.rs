@@ -11,7 +11,7 @@ pub(crate) mod tracked;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use dockless_local::Origin;
+use dockless_local::{Error, Origin};
 use dockless_oci::RepositoryName;
 use dockless_runtime::{Clock, MetricRegistry};
 
@@ -74,6 +74,34 @@ impl Sources {
             all.bytes += swept.bytes;
         }
         Ok(all)
+    }
+
+    /// Whether a source [hands over](Source::hands_over) a repository.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if a source cannot tell.
+    pub async fn hand_over(&self, repository: &RepositoryName) -> Result<bool, Error> {
+        for tracked in self.all().iter().filter(|tracked| tracked.source.is_present()) {
+            let answer = tracked.source.hands_over(repository).await;
+            if answer.map_err(|error| unknown_owner(tracked, repository.as_str(), &error))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a source [hands over](Source::hands_over_below) a repository below `namespace/`.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if a source cannot tell.
+    pub async fn hand_over_below(&self, namespace: &str) -> Result<bool, Error> {
+        for tracked in self.all().iter().filter(|tracked| tracked.source.is_present()) {
+            let answer = tracked.source.hands_over_below(namespace).await;
+            if answer.map_err(|error| unknown_owner(tracked, namespace, &error))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether there are no sources.
@@ -148,4 +176,8 @@ impl Sources {
     pub fn labels(&self) -> Vec<String> {
         self.list.load().iter().map(|tracked| tracked.traits.label.clone()).collect()
     }
+}
+
+fn unknown_owner(tracked: &TrackedSource, name: &str, error: &SourceError) -> Error {
+    Error::Unavailable(format!("cannot ask {} whether it has {name}: {error}", tracked.traits.label))
 }

@@ -174,6 +174,9 @@ pub(crate) async fn run(
         if gc.local.settings.read_only {
             continue;
         }
+        if let Err(error) = Box::pin(gc.local.share_reserved_names(&*fetcher)).await {
+            tracing::debug!(%error, "sharing the reserved names with the swarm failed; the next run tries again");
+        }
         let collected = gc.run_once(&fetcher, Wait::Full, None, &mut Cursor::default()).await;
         if collected.is_ok() {
             reporter.set(None);

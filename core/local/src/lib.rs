@@ -18,6 +18,7 @@ mod keep;
 mod names;
 mod page;
 mod quota;
+mod reserved_names;
 mod scrub;
 mod settings;
 mod shared_keys;

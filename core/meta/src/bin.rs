@@ -27,7 +27,7 @@ use crate::{history, scan_marks};
 
 /// The name prefix of the repositories of object storage. Objects get no entries in the bin, because the object storage
 /// has its own versioning.
-const BUCKET_PREFIX: &str = "s3/";
+pub(crate) const BUCKET_PREFIX: &str = "s3/";
 
 /// A flag bit in `since_ms` of a `RemoveUnused` command. With the flag, the command removes entries of the bin.
 ///

@@ -23,6 +23,7 @@ pub mod journal;
 pub mod ledger;
 pub mod record;
 pub mod redo;
+mod reserved_names;
 mod row_kind;
 mod rows;
 mod scan_marks;

@@ -78,6 +78,10 @@ kinds! {
     LazyStart = "job/index/lazy-start", Swarm;
     /// When the latest backups ended.
     Backups = "job/backups", Swarm;
+    /// A marker that an account was removed, by its name.
+    FormerAccount = "job/former-account/", Swarm;
+    /// Whether the name of a repository is reserved or was freed, by that name.
+    NameState = "job/name/", Swarm;
     /// A part of a `registry::Session`: the state that is kept between the requests of a client.
     Job = "job/", Swarm;
     /// A secret key, by purpose and id.
@@ -92,6 +96,8 @@ kinds! {
     BinManifest = "bin-manifests/", Ledger;
     /// A marker that exists while the bin has a blob, by digest and repository.
     BinBlob = "bin-blobs/", Ledger;
+    /// When a repository last lost a tag or manifest, by its name.
+    LastRemoval = "last-removal/", Ledger;
     /// The users who have made a push or deletion, by repository, tag and digest.
     Author = "author/", Ledger;
     /// The secret key that authenticates scan results. Earlier releases read the key only from this row.
@@ -130,8 +136,8 @@ kinds! {
 
 impl RowKind {
     /// The kinds of rows that authentication and authorization read.
-    pub const ACCOUNTS: [Self; 5] =
-        [Self::User, Self::Organisation, Self::Token, Self::Public, Self::Withheld];
+    pub const ACCOUNTS: [Self; 6] =
+        [Self::User, Self::Organisation, Self::Token, Self::Public, Self::Withheld, Self::FormerAccount];
 
     /// The kind of a row; `None` if a later release wrote it.
     #[must_use]

@@ -39,6 +39,7 @@ mod registry;
 mod replaced_tag;
 mod replica;
 mod reservation;
+mod reserved_names;
 mod retention;
 mod scan_writer;
 mod session;

@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use dockless_access::Namespaces;
 use dockless_contents::jobs::Jobs;
 use dockless_contents::scans::ScanResults;
 use dockless_contents::{
@@ -17,7 +16,7 @@ use dockless_fetch::{Deltas, Fetcher, PushedLayers, Source};
 use dockless_local::{
     Collector, Error, LocalStorage, NameSync, Names, SharedKeys, Upkeep, Uploads, VolumeStorage,
 };
-use dockless_meta::{BinScope, Ledger};
+use dockless_meta::Ledger;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, timeout};
 use dockless_store::BlobStore;
@@ -417,17 +416,5 @@ impl Registry {
     /// Fails with [`Error::QuotaExceeded`] if the container volume that belongs to `repository` cannot grow by `bytes`.
     pub async fn check_quota(&self, repository: &RepositoryName, bytes: u64) -> Result<(), Error> {
         self.upkeep.quotas.check_growth(repository, bytes).await
-    }
-}
-
-#[dockless_runtime::async_trait]
-impl Namespaces for Registry {
-    async fn has_repositories(&self, name: &str) -> Option<bool> {
-        if self.views.contents.has_namespace(name).await.ok()? {
-            return Some(true);
-        }
-        // Deleted images count too, because a new owner of the namespace could restore them.
-        let deleted = self.bin.list(&BinScope::Namespace(name.to_owned()), &|_| true).await.ok()?;
-        Some(!deleted.images.is_empty())
     }
 }

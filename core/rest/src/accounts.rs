@@ -36,6 +36,9 @@ pub struct UserRow {
     pub administrator: bool,
     /// Whether logins are refused.
     pub disabled: bool,
+    /// Whether logins are refused until the user logs in at the OpenID provider again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// When the user was added, in milliseconds since 1970.
     pub created_ms: u64,
     /// Whether the user can log in with a password.
@@ -65,6 +68,9 @@ pub struct NewUser {
     /// Whether the user may do everything.
     #[serde(default)]
     pub administrator: bool,
+    /// Whether the account gets the name although it is reserved, with its repositories and the rules that name it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub take_over: bool,
 }
 
 /// A request to change a user. Absent fields stay as they are.
@@ -110,8 +116,11 @@ pub struct OrganisationRow {
 pub struct NewOrganisation {
     /// Its name.
     pub name: String,
-    /// Its first owner.
+    /// Its first owner, who must exist.
     pub owner: Option<String>,
+    /// Whether the account gets the name although it is reserved, with its repositories and the rules that name it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub take_over: bool,
 }
 
 /// A request to add a member to an organisation, or to change the role.
@@ -269,7 +278,7 @@ pub struct NewVisibility {
 pub struct Changed {
     /// Always true.
     pub changed: bool,
-    /// What belongs to the name of an added or removed account, and so passes from one account to the next.
+    /// The settings that refer to the name of an added or removed account.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
@@ -279,7 +288,7 @@ pub struct Changed {
 pub struct RemovedAccount {
     /// Always true.
     pub removed: bool,
-    /// What belongs to the name of an added or removed account, and so passes from one account to the next.
+    /// The settings that refer to the name of an added or removed account.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

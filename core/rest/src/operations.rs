@@ -60,6 +60,11 @@ operations! {
         [text("name", "The repository").required()]
         NoBody => repositories::RemovedRepository;
 
+    /// Free the name of a removed repository, so that it can stand for a repository of Docker Hub again
+    UnreserveName() = Post "/unreserve", Administrator;
+        [REPOSITORY]
+        NoBody => repositories::Removed;
+
     /// Give a repository another name. Needs the permissions to pull from it, and to push to the new name
     RenameRepository() = Post "/rename", Repository(Delete);
         [REPOSITORY]

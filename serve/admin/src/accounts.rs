@@ -6,7 +6,9 @@ use dockless_common::error::ApiError;
 use dockless_common::telemetry::audit::Concerns;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
-use dockless_registry::access::{Accounts, Principal, PublicKey, Team, Token, TokenRequest, UseTimes, User};
+use dockless_registry::access::{
+    Accounts, IfReserved, Principal, PublicKey, Team, Token, TokenRequest, UseTimes, User,
+};
 use dockless_rest::accounts::{
     Changed, ChangedRobot, ChangedUser, CurrentUser, Issuer, Issuers, MadeToken, NewIdentity, NewMember,
     NewOrganisation, NewTeam, NewToken, NewUser, NewVisibility, OrganisationRow, Organisations,
@@ -22,12 +24,14 @@ fn user_row(accounts: &Accounts, name: String, user: User, times: &UseTimes) -> 
     let last_used_ms = times.users.get(&name).copied();
     let groups = accounts.groups_of(&user).clone();
     let administrator_by_group = accounts.is_administrator_by_group(&user);
+    let paused = accounts.is_paused(&user);
     let User { password, administrator, disabled, created_ms, identity, .. } = user;
     let password = password.is_some();
     UserRow {
         name,
         administrator,
         disabled,
+        paused,
         created_ms,
         password,
         identity,
@@ -140,8 +144,10 @@ pub(super) async fn change(
     let changed = |notes| json::<op::ChangeUser>(&Changed { changed: true, notes });
     match route.operation {
         Operation::AddUser => {
-            let NewUser { name, password, administrator } = read::<op::AddUser>(call).await?;
-            accounts.add_user(caller, &name, password.as_deref(), administrator).await?;
+            let NewUser { name, password, administrator, take_over } = read::<op::AddUser>(call).await?;
+            accounts
+                .add_user(caller, &name, password.as_deref(), administrator, IfReserved::of(take_over))
+                .await?;
             return changed(accounts.leftovers(&name).await);
         }
         Operation::ChangeUser => {
@@ -167,15 +173,14 @@ pub(super) async fn change(
             call.access.link(caller, name, Some(&subject)).await?;
         }
         Operation::AddOrganisation => {
-            let NewOrganisation { name, owner } = read::<op::AddOrganisation>(call).await?;
-            accounts.add_organisation(caller, &name, owner.as_deref()).await?;
+            let NewOrganisation { name, owner, take_over } = read::<op::AddOrganisation>(call).await?;
+            accounts.add_organisation(caller, &name, owner.as_deref(), IfReserved::of(take_over)).await?;
             return changed(accounts.leftovers(&name).await);
         }
         Operation::SetMember => {
             let (name, member) = (route.part("organisation"), route.part("user"));
             let NewMember { role } = read::<op::SetMember>(call).await?;
             accounts.set_member(caller, name, member, Some(role)).await?;
-            return changed(Vec::from_iter(accounts.unknown_member(caller, member).await));
         }
         Operation::SetTeam => {
             let (name, team) = (route.part("organisation"), route.part("team"));
@@ -185,7 +190,6 @@ pub(super) async fn change(
         Operation::AddTeamMember => {
             let [name, team, member] = ["organisation", "team", "user"].map(|part| route.part(part));
             accounts.set_team_member(caller, name, team, member, true).await?;
-            return changed(Vec::from_iter(accounts.unknown_member(caller, member).await));
         }
         Operation::AddToken => return add_token(node, call).await,
         Operation::ChangeRobot => {

@@ -47,6 +47,7 @@ pub fn answer<'a>(
             O::Describe => json::<op::Describe>(&Untyped(openapi::document(&node.facts.version))),
             O::ListRepositories => repositories::list(call).await,
             O::DeleteRepository => gc::remove_repository(registry, &call.query).await,
+            O::UnreserveName => repositories::unreserve(call).await,
             O::RenameRepository => repositories::rename(call).await,
             O::ListBin => bin::answer_list(call).await,
             O::RestoreImages => bin::answer_restore(call).await,

@@ -6,6 +6,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::lists::{warn_if_partial, warn_if_stale};
+use dockless_common::telemetry::audit::Concerns;
 use dockless_common::unconfirmed;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
@@ -198,6 +199,14 @@ pub(super) async fn set_tag(
         unconfirmed::mark(call, &mut response, Doubt::OneCopy, repository, Some(&done.tag), &done.digest);
     }
     Ok(response)
+}
+
+/// `POST unreserve?repository=`
+pub(super) async fn unreserve(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let repository = super::repository(call.query.get("repository").unwrap_or_default())?;
+    call.registry.unreserve(&repository).await?;
+    let response = json::<op::UnreserveName>(&Removed { repository: repository.clone(), removed: true })?;
+    Ok(Concerns::repository(response, repository.as_str()))
 }
 
 /// `POST rename?repository=`

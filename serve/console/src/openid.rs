@@ -7,7 +7,7 @@ use dockless_common::reply;
 use dockless_common::telemetry::audit::SessionEvent;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
-use dockless_registry::access::{Namespaces as _, ProvenUser};
+use dockless_registry::access::ProvenUser;
 use http::{Response, StatusCode, header};
 use maud::html;
 
@@ -85,10 +85,7 @@ async fn proven_user(visit: &Visit<'_>) -> Result<ProvenUser, ApiError> {
 }
 
 async fn log_in(visit: &Visit<'_>, user: &ProvenUser) -> Result<Response<ResponseBody>, ApiError> {
-    let name = user.account_name();
-    // What cannot be read is not given away.
-    let has_repositories = async { visit.call.registry.has_repositories(&name).await.unwrap_or(true) };
-    let caller = visit.access().log_in_proven(user, has_repositories).await?;
+    let caller = visit.access().log_in_proven(user).await?;
     let next = percent_decode(kept(visit).1, false);
     login::begin(visit, caller, login::next(next.as_deref())).ok_or_else(ApiError::no_accounts)
 }

@@ -8,7 +8,7 @@ use dockless_common::query::Query;
 use dockless_common::readable::count;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
-use dockless_registry::access::{Grant, Organisation, Permission, Role, Team, Token};
+use dockless_registry::access::{Grant, IfReserved, Organisation, Permission, Role, Team, Token};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -53,6 +53,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             form method="post" action=(PATH) class="stack" {
                 (Fields::of(visit, "").input("Name", "name").required())
                 (Fields::of(visit, "").input("Owner", "owner").required())
+                (super::users::take_over_choice(Fields::of(visit, "").typed("take_over").is_some()))
                 button class="main" { "Add" }
             }
         }
@@ -64,7 +65,8 @@ pub(super) async fn add(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>,
     let form = visit.form().await?;
     let name = form.get("name").unwrap_or_default().trim();
     let owner = form.get("owner").map(str::trim).filter(|owner| !owner.is_empty());
-    visit.accounts()?.add_organisation(&visit.call.caller, name, owner).await?;
+    let if_reserved = IfReserved::of(form.get("take_over").is_some());
+    visit.accounts()?.add_organisation(&visit.call.caller, name, owner, if_reserved).await?;
     Ok(Done::Saved.then(visit, &path(name)))
 }
 
@@ -81,7 +83,9 @@ pub(super) async fn show(visit: &Visit<'_>, name: &str) -> Result<Response<Respo
     let manages = caller.is_administrator() || role == Some(&Role::Owner);
     let mut unknown = BTreeSet::new();
     for member in organisation.members.keys() {
-        unknown.extend(accounts.unknown_member(caller, member).await.map(|_| member));
+        if caller.is_administrator() && !accounts.has_user(member).await {
+            unknown.insert(member);
+        }
     }
     let robots = if manages { accounts.tokens(caller).await? } else { Vec::new() };
     let namespace = format!("{name}/");

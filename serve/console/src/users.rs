@@ -4,7 +4,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::date;
 use dockless_common::telemetry::audit::Preview;
-use dockless_registry::access::{Accounts, User};
+use dockless_registry::access::{Accounts, IfReserved, User};
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
@@ -50,6 +50,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                 input type="checkbox" name="administrator" value="true" checked[fields.typed("administrator").is_some()];
                 "Administrator"
             }
+            (take_over_choice(fields.typed("take_over").is_some()))
             button class="main" { "Add" }
         }
         @if !with_password.is_empty() {
@@ -65,6 +66,16 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         }
     };
     Ok(respond(StatusCode::OK, page(visit, "Users", &content)))
+}
+
+/// The checkbox with which a new user or organisation gets a reserved name.
+pub(super) fn take_over_choice(is_checked: bool) -> Markup {
+    html! {
+        label class="choice" {
+            input type="checkbox" name="take_over" value="true" checked[is_checked];
+            "Take over the repositories and rules of this name"
+        }
+    }
 }
 
 /// The page that a button with `ask` leads to.
@@ -105,6 +116,7 @@ fn row(accounts: &Accounts, name: &str, user: &User, last_use: &Markup, is_last:
             td { (last_use) }
             td {
                 @if user.disabled { span class="badge" { "disabled" } }
+                @else if accounts.is_paused(user) { span class="badge" { "paused" } " until an OpenID login" }
                 @else if user.administrator { span class="badge" { "administrator" } }
                 @else if accounts.is_administrator_by_group(user) { span class="badge" { "administrator" } " by group" }
             }
@@ -127,7 +139,8 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
     match form.get("do") {
         Some("add") => {
             let administrator = form.get("administrator").is_some();
-            accounts.add_user(caller, name, form.get("password"), administrator).await?;
+            let if_reserved = IfReserved::of(form.get("take_over").is_some());
+            accounts.add_user(caller, name, form.get("password"), administrator, if_reserved).await?;
         }
         Some("password") => {
             // One's own is changed with the current one, on the page of the account.

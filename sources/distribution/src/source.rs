@@ -229,6 +229,10 @@ impl Source for OldRegistry {
         Ok((!tags.is_empty()).then_some(tags))
     }
 
+    async fn hands_over(&self, repository: &RepositoryName) -> Result<bool, SourceError> {
+        Ok(self.serves_names() && self.pending().await?.lock().contains(repository))
+    }
+
     async fn repositories(&self, _: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
         Ok(if self.is_cache() { Vec::new() } else { self.pending().await?.lock().iter().cloned().collect() })
     }

@@ -134,7 +134,7 @@ fn agents() {
     a.run("dockless serve --listen 0.0.0.0:5000 --trusted-network\ndockless cluster create");
     push(a);
     a.serve("dockless serve --listen 0.0.0.0:5000 --accounts");
-    a.until("echo the-password-of-you | dockless user add you --password-stdin");
+    a.until("echo the-password-of-you | dockless user add you --take-over --password-stdin");
     worker.docker();
     let on_terminal = [
         ("dockless cluster token --agent", "script -qec 'dockless cluster token --agent' /dev/null"),

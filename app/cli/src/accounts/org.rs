@@ -69,6 +69,9 @@ struct Add {
     /// The first owner
     #[arg(long, value_name = "USER")]
     owner: Option<String>,
+    /// Hand over a reserved name, with its repositories and the rules that name it
+    #[arg(long)]
+    take_over: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -101,8 +104,9 @@ impl Org {
                     node.connect().await?.ask(op::ListOrganisations::at()).await?;
                 if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
-            Action::Add(Add { name, owner, node }) => {
-                let body = NewOrganisation { name: name.clone(), owner: owner.clone() };
+            Action::Add(Add { name, owner, take_over, node }) => {
+                let body =
+                    NewOrganisation { name: name.clone(), owner: owner.clone(), take_over: *take_over };
                 accounts::change(node, op::AddOrganisation::at(), &body, &format!("added {name}")).await
             }
             Action::Rm(Rm { name, yes, node }) => {

@@ -52,7 +52,7 @@ enum Action {
     Link(Link),
     /// Stop a user's logins by OpenID or LDAP; sessions end, the password and tokens stay
     Unlink(Named),
-    /// Remove a user with all tokens; the repositories stay
+    /// Remove a user with all tokens; the repositories stay, and keep the name reserved
     Rm(Rm),
 }
 
@@ -90,6 +90,9 @@ struct Add {
     /// Without a password: the user logs in at the OpenID provider or LDAP directory, where the name is the same
     #[arg(long, visible_alias = "ldap", conflicts_with = "password_stdin")]
     openid: bool,
+    /// Hand over a reserved name, with its repositories and the rules that name it
+    #[arg(long)]
+    take_over: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -185,16 +188,22 @@ impl User {
                 let answer: Received<Users> = node.connect().await?.ask(op::ListUsers::at()).await?;
                 if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
             }
-            Action::Add(Add { name, administrator, openid: true, node, .. }) => {
-                let body = NewUser { name: name.clone(), password: None, administrator: *administrator };
+            Action::Add(Add { name, administrator, openid: true, take_over, node, .. }) => {
+                let body = NewUser {
+                    name: name.clone(),
+                    password: None,
+                    administrator: *administrator,
+                    take_over: *take_over,
+                };
                 accounts::change(node, op::AddUser::at(), &body, &format!("added {name}")).await
             }
-            Action::Add(Add { name, administrator, password_stdin, node, .. }) => {
+            Action::Add(Add { name, administrator, password_stdin, take_over, node, .. }) => {
                 let password = password(*password_stdin)?;
                 let body = NewUser {
                     name: name.clone(),
                     password: Some(password.text.clone()),
                     administrator: *administrator,
+                    take_over: *take_over,
                 };
                 let added: Changed = node.connect().await?.tell(op::AddUser::at(), &body).await?;
                 added.notes.iter().for_each(|note| output::note(note));
@@ -237,6 +246,7 @@ fn table(answer: &Users) -> Table {
     for user in &answer.users {
         let state = match (user.disabled, user.administrator) {
             (true, _) => "disabled",
+            (false, _) if user.paused => "paused until an OpenID login",
             (false, true) => "administrator",
             (false, false) if user.administrator_by_group => "administrator by group",
             (false, false) => "",

@@ -8,7 +8,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Look into images", &["inspect", "files", "cat", "history"]),
     ("Copy images", &["send", "copy", "move-in", "replicate", "export", "import", "login", "logout"]),
     ("Cache other registries", &["mirror", "prefetch"]),
-    ("Manage access", &["user", "org", "token", "public"]),
+    ("Manage access", &["user", "org", "token", "public", "unreserve"]),
     ("Sign, scan and encrypt", &["sign", "verify", "scan", "vulnerable", "encrypt", "decrypt", "recipients"]),
     ("Connect machines", &["join", "swarm", "cluster"]),
     ("Start containers early, and keep their data", &["mount", "unmount", "commit", "snapshotter", "volume"]),

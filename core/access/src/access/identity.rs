@@ -4,13 +4,15 @@
 //! permissions that were meant for somebody else.
 
 use std::collections::BTreeSet;
+use std::sync::Weak;
 
 use dockless_runtime::entropy::hex_id;
 
 use super::Access;
 use crate::accounts::name::{account_name, is_promised, is_reserved};
 use crate::accounts::{
-    AccountError, Result, check_free, known_user, name, require_administrator, require_lasting,
+    AccountError, NameUse, Namespaces, Result, check_free, known_user, name, require_administrator,
+    require_lasting,
 };
 use crate::caller::Caller;
 use crate::guard::Guard;
@@ -39,7 +41,7 @@ impl ProvenUser {
 
     /// Checks that this user may take over the existing account `name` at the first login. An administrator must have
     /// prepared the account, so that it has no password or identity yet.
-    fn claim(&self, name: &str, account: &User, is_administrator: bool) -> Result<()> {
+    fn claim(&self, name: &str, account: &User) -> Result<()> {
         if account.identity.as_ref().is_some_and(|known| known.subject == self.identity.subject) {
             let why = format!(
                 "{name} is known by another address of the provider, which `openid.former_issuers` must list"
@@ -49,14 +51,8 @@ impl ProvenUser {
         if !account.is_prepared() {
             return Err(AccountError::Exists(self.refusal(&format!("there is another user {name} here"))));
         }
-        // A name from an address in an arbitrary domain is not enough proof for an administrator's account.
-        let is_proven = match self.proof {
-            NameProof::Verified => true,
-            NameProof::AnyDomain => !is_administrator,
-            NameProof::Unverified | NameProof::ForeignDomain => false,
-        };
         // Require the exact name, because many names simplify to the same account name.
-        if !is_proven || !self.name.eq_ignore_ascii_case(name) {
+        if self.proof != NameProof::Verified || !self.name.eq_ignore_ascii_case(name) {
             let why = format!(
                 "the account {name} needs exactly this user name, or a verified address in one of `openid.domains`"
             );
@@ -67,17 +63,20 @@ impl ProvenUser {
 }
 
 impl Access {
+    /// Supplies the lookup that tells whether a name had images. Until this is called, a new account can only take its
+    /// name over.
+    pub fn connect_namespaces(&self, namespaces: Weak<dyn Namespaces>) {
+        if let Some(guard) = &self.prepared_guard {
+            let _already_connected = guard.accounts.namespaces.set(namespaces);
+        }
+    }
+
     /// Logs in a user whom the provider has authenticated.
-    ///
-    /// `has_repositories` tells whether there are repositories below [`ProvenUser::account_name`]. It is awaited only
-    /// at a first login.
-    pub async fn log_in_proven(
-        &self,
-        user: &ProvenUser,
-        has_repositories: impl Future<Output = bool>,
-    ) -> Result<Caller> {
+    pub async fn log_in_proven(&self, user: &ProvenUser) -> Result<Caller> {
         let guard = self.guard_with_accounts()?;
-        let is_known = self.linked(&*guard.accounts.current().await, &user.identity).is_some();
+        let known = guard.accounts.current().await;
+        let is_new =
+            self.linked(&known, &user.identity).is_none() && known.account(&user.account_name()).is_none();
         let is_admitted =
             self.rules.load().settings.groups.admit(&user.groups, crate::rows::groups::Case::Exact);
         let excluded = || {
@@ -91,16 +90,18 @@ impl Access {
                 "you are in none of `openid.allowed_groups`. The provider names these: {groups}"
             ))
         };
-        // The time at which the provider reported the groups.
-        let groups_ms = (!user.groups.is_empty()).then(|| guard.accounts.now_ms());
-        // Skip the lookup for a known user, because only a first login uses the result.
-        let has_repositories = is_known || has_repositories.await;
+        let groups_ms = Some(guard.accounts.now_ms());
+        let used = if is_new && is_admitted {
+            Some(guard.accounts.use_of(&user.account_name()).await?)
+        } else {
+            None
+        };
         let file = guard.file().await;
         let decide = |directory: &Directory| {
             let (name, account) = match self.linked(directory, &user.identity) {
                 Some((name, account)) => (name.clone(), account.clone()),
                 None if !is_admitted => return Err(excluded()),
-                None => self.first_login(guard, directory, user, has_repositories)?,
+                None => self.first_login(guard, directory, user, used)?,
             };
             let account = User {
                 identity: Some(user.identity.clone()),
@@ -147,6 +148,9 @@ impl Access {
             guard.accounts.check_not_in_file(name, consequence).await?;
         }
         let links_file_user = identity.is_some() && guard.file().await.hash(name).is_some();
+        let used = if links_file_user { guard.accounts.use_of(name).await? } else { NameUse::default() };
+        // The administrator's word counts as the first confirmation by the provider.
+        let confirmed_ms = (identity.is_some() && !is_ldap_identity).then(|| guard.accounts.now_ms());
         // A new random link id ends the user's sessions.
         let link_id = Some(hex_id(&*guard.runtime.entropy, 8));
         let decide = |directory: &Directory| {
@@ -159,6 +163,12 @@ impl Access {
             let account = if links_file_user && directory.account(name).is_none() {
                 name::check_user(name, &self.rules.load().settings.upstreams)?;
                 check_free(directory, name)?;
+                guard.accounts.check_unreserved(
+                    directory,
+                    name,
+                    used,
+                    &format!("user add {name} --openid"),
+                )?;
                 User { created_ms: guard.accounts.now_ms(), ..User::default() }
             } else {
                 known_user(directory, name)?.clone()
@@ -180,7 +190,7 @@ impl Access {
                 link_id: link_id.clone(),
                 file_user,
                 groups: BTreeSet::new(),
-                groups_ms: None,
+                groups_ms: confirmed_ms,
                 ..account
             };
             Ok((vec![(format!("{USER}{name}"), Some(encode(account)))], ()))
@@ -221,13 +231,14 @@ impl Access {
         })
     }
 
-    /// The account for an unknown identity: one that an administrator prepared, or a new one.
+    /// The account for an unknown identity: one that an administrator prepared, or a new one. `used` is `None` if the
+    /// login began with an account.
     fn first_login(
         &self,
         guard: &Guard,
         directory: &Directory,
         user: &ProvenUser,
-        has_repositories: bool,
+        used: Option<NameUse>,
     ) -> Result<(String, User)> {
         let denied = |why: &str| AccountError::Denied(user.refusal(why));
         if user.proof == NameProof::ForeignDomain {
@@ -236,19 +247,26 @@ impl Access {
         let name = user.account_name();
         let rules = self.rules.load();
         if let Some(account) = directory.account(&name) {
-            let is_administrator = account.administrator || rules.settings.administrators.contains(&name);
-            user.claim(&name, account, is_administrator)?;
+            user.claim(&name, account)?;
             return Ok((name, account.clone()));
         }
         check_free(directory, &name)
             .map_err(|error| AccountError::Exists(user.refusal(&error.to_string())))?;
         if !rules.settings.create_users {
-            return Err(denied(&format!("there is no account {name}")));
+            let hint = if user.name.contains('@') {
+                "; only an address in `openid.domains` counts without its domain"
+            } else {
+                ""
+            };
+            return Err(denied(&format!("there is no account {name}{hint}")));
         }
-        // Refuse a name that already has repositories, has another purpose, or is mentioned in settings or
-        // organisations. The new account would get what was meant for somebody else.
-        if has_repositories || is_reserved(&rules, directory, &name) || is_promised(&rules, directory, &name)
-        {
+        let used = used.ok_or_else(|| denied("the accounts have changed meanwhile"))?;
+        let unreserved =
+            guard.accounts.check_unreserved(directory, &name, used, &format!("user add {name} --openid"));
+        unreserved.map_err(|error| denied(&error.to_string()))?;
+        // Refuse a name that has another purpose, or is mentioned in the settings. The new account would get what was
+        // meant for somebody else.
+        if is_reserved(&rules, directory, &name) || is_promised(&rules, directory, &name) {
             return Err(denied(&format!("the name {name} is reserved here")));
         }
         Ok((name, User { created_ms: guard.accounts.now_ms(), ..User::default() }))

@@ -1,20 +1,10 @@
 //! The LDAP-related methods of `Access` that the node's servers call.
 
-use std::sync::Weak;
-
 use super::Access;
-use crate::guard::ldap::{HUB_TOKEN_PREFIX, Namespaces, PasswordHistory};
+use crate::guard::ldap::{HUB_TOKEN_PREFIX, PasswordHistory};
 use crate::secret;
 
 impl Access {
-    /// Supplies the lookup that tells whether a name already has repositories. Until this is called, first LDAP logins
-    /// create no accounts.
-    pub fn connect_namespaces(&self, namespaces: Weak<dyn Namespaces>) {
-        if let Some(guard) = &self.prepared_guard {
-            let _already_connected = guard.namespaces.set(namespaces);
-        }
-    }
-
     /// Tells whether checking this password could count as a failed login in the LDAP directory, without asking it.
     pub async fn password_history(&self, user: &str, password: &str) -> PasswordHistory {
         // This is a Docker Hub access token, which docker also sends to its mirrors.

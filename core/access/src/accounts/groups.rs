@@ -36,7 +36,7 @@ impl Accounts {
     /// configured.
     pub(crate) fn is_excluded(&self, user: &User) -> bool {
         let rules = self.rules.load();
-        let has_only_external_login = user.identity.is_some() && user.password.is_none() && !user.file_user;
+        let has_only_external_login = user.identity.is_some() && !user.has_own_login();
         if !has_only_external_login {
             return false;
         }

@@ -3,12 +3,14 @@
 mod concurrent;
 mod derived;
 mod identities;
+mod reserved;
 mod unreadable;
 
 use std::sync::Mutex;
 
 use dockless_runtime::simulation::Simulation;
 
+use super::IfReserved::{Refuse, TakeOver};
 use super::*;
 use crate::policy::{Action, Rule};
 use crate::{
@@ -44,6 +46,18 @@ impl AccountStore for MemoryRows {
     }
 }
 
+/// A registry that has images below `taken/`.
+struct OneNamespace;
+
+#[dockless_runtime::async_trait]
+impl Namespaces for OneNamespace {
+    async fn had_images(&self, name: &str) -> Option<bool> {
+        Some(name == "taken")
+    }
+}
+
+static NAMESPACES: LazyLock<Arc<dyn Namespaces>> = LazyLock::new(|| Arc::new(OneNamespace));
+
 struct Fixture {
     simulation: Simulation,
     access: Access,
@@ -67,12 +81,13 @@ impl Fixture {
         let settings = Settings { accounts: true, ..Settings::default() };
         let access = Access::open(simulation.runtime(), None, rules, [1; 32], settings).unwrap();
         access.connect(Arc::new(MemoryRows::default()));
+        access.connect_namespaces(Arc::downgrade(&*NAMESPACES));
         let this = Self { simulation, access, operator: Caller::administrator() };
         this.run(|accounts, operator| async move {
             for name in ["alice", "bob"] {
-                accounts.add_user(operator, name, Some("correct horse"), false).await?;
+                accounts.add_user(operator, name, Some("correct horse"), false, Refuse).await?;
             }
-            accounts.add_organisation(operator, "acme", Some("alice")).await?;
+            accounts.add_organisation(operator, "acme", Some("alice"), Refuse).await?;
             accounts.set_member(operator, "acme", "bob", Some(Role::Member)).await
         })
         .unwrap();
@@ -255,15 +270,18 @@ fn a_robot_has_the_rights_of_its_token_only() {
 fn only_administrators_manage_users() {
     let fixture = Fixture::new();
     let alice = fixture.user("alice");
-    let denied = fixture.run(|accounts, _| async { accounts.add_user(&alice, "carol", None, true).await });
+    let denied =
+        fixture.run(|accounts, _| async { accounts.add_user(&alice, "carol", None, true, Refuse).await });
     assert!(matches!(denied, Err(AccountError::Denied(_))));
     assert_eq!(fixture.run(|accounts, _| accounts.users(&alice)).unwrap().len(), 1);
     fixture.run(|accounts, operator| accounts.set_administrator(operator, "alice", true)).unwrap();
     let alice = fixture.user("alice");
     assert_eq!(rights(&alice, "any/app"), Action::ALL);
-    fixture.run(|accounts, _| accounts.add_user(&alice, "carol", Some("battery staple"), false)).unwrap();
+    fixture
+        .run(|accounts, _| accounts.add_user(&alice, "carol", Some("battery staple"), false, Refuse))
+        .unwrap();
     for (name, password) in [("carol", "battery staple"), ("acme", "battery staple")] {
-        let taken = fixture.run(|accounts, _| accounts.add_user(&alice, name, Some(password), false));
+        let taken = fixture.run(|accounts, _| accounts.add_user(&alice, name, Some(password), false, Refuse));
         assert!(matches!(taken, Err(AccountError::Exists(_))), "{name}");
     }
     for (name, password) in [
@@ -272,7 +290,8 @@ fn only_administrators_manage_users() {
         ("token", "battery staple"),
         ("dave", "short"),
     ] {
-        let invalid = fixture.run(|accounts, _| accounts.add_user(&alice, name, Some(password), false));
+        let invalid =
+            fixture.run(|accounts, _| accounts.add_user(&alice, name, Some(password), false, Refuse));
         assert!(matches!(invalid, Err(AccountError::Invalid(_))), "{name}");
     }
 }
@@ -350,12 +369,11 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
     let fixture = Fixture::new();
     let log_in = |fixture: &Fixture, subject: &str, name: &str| {
         let user = proven(subject, name);
-        let caller =
-            fixture.simulation.block_on(fixture.access.log_in_proven(&user, async { name == "taken" }));
+        let caller = fixture.simulation.block_on(fixture.access.log_in_proven(&user));
         caller.map(|caller| caller.user().unwrap().to_owned())
     };
     assert!(matches!(log_in(&fixture, "1", "carol"), Err(AccountError::Denied(_))));
-    fixture.run(|accounts, operator| accounts.add_user(operator, "carol", None, false)).unwrap();
+    fixture.run(|accounts, operator| accounts.add_user(operator, "carol", None, false, Refuse)).unwrap();
     assert_eq!(log_in(&fixture, "1", "carol").unwrap(), "carol");
     // The provider may call the user differently later, and another one as this one was called.
     assert_eq!(log_in(&fixture, "1", "caroline").unwrap(), "carol");
@@ -373,7 +391,7 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
 fn no_user_gets_a_reserved_name() {
     let fixture = Fixture::new();
     for name in ["volumes", "s3", "decrypted", "library", "localhost"] {
-        let added = fixture.run(|accounts, operator| accounts.add_user(operator, name, None, false));
+        let added = fixture.run(|accounts, operator| accounts.add_user(operator, name, None, false, Refuse));
         assert!(added.unwrap_err().to_string().contains("is reserved"), "{name}");
     }
 }

@@ -92,6 +92,11 @@ impl Workload {
     /// The name of the first claim that does not meet its condition; `None` if all conditions are met.
     pub(crate) fn unmet(&self, claims: &Map<String, Value>) -> Option<&str> {
         let is_met = |name: &str, pattern: &str| {
+            // Anybody can enter an address that the issuer does not verify.
+            let is_verified = |flag: &Value| *flag == true || *flag == "true";
+            if name == "email" && !claims.get("email_verified").is_some_and(is_verified) {
+                return false;
+            }
             jwt::values(claims, name).is_some_and(|values| values.iter().any(|value| matches(pattern, value)))
         };
         self.claims.iter().find(|(name, pattern)| !is_met(name, pattern)).map(|(name, _)| name.as_str())
@@ -136,6 +141,17 @@ mod tests {
             ("repo:acme/*:ref:*/main", "repo:acme/x:pull_request/main", false),
         ] {
             assert_eq!(matches(pattern, value), expected, "{pattern} {value}");
+        }
+    }
+
+    #[test]
+    fn an_address_counts_only_if_the_issuer_has_verified_it() {
+        let workload = Workload::parse("cloud", ["email=ci@a.test"].into_iter()).unwrap();
+        for (verified, unmet) in
+            [(Value::Bool(true), None), (Value::Bool(false), Some("email")), (Value::Null, Some("email"))]
+        {
+            let claims = serde_json::json!({ "email": "ci@a.test", "email_verified": verified });
+            assert_eq!(workload.unmet(claims.as_object().unwrap()), unmet);
         }
     }
 

@@ -8,15 +8,15 @@
 //! accounts. A person's subject is the id of the LDAP entry, or its DN if the directory shows no id. Because a DN can
 //! be reused, such an account also stores a mark (`Identity::entry`), which a later entry would not have.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use dockless_oci::Digest;
+use dockless_runtime::BoxFuture;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{BoxFuture, async_trait};
 
 use super::Guard;
 use crate::accounts::name::{account_name, is_promised, is_reserved};
-use crate::accounts::{AccountError, check_free, delete_tokens};
+use crate::accounts::{AccountError, NameUse, check_free, delete_tokens};
 use crate::caller::Caller;
 use crate::error::Refusal;
 use crate::ldap::{Check, Continuity, Found, Ldap, Person, Query, is_name, mark_after_absence};
@@ -29,13 +29,6 @@ pub(crate) const LINK_PREFIX: &str = "ldap:";
 
 /// Prefix of Docker Hub's access tokens, which docker also sends to its mirrors.
 pub(crate) const HUB_TOKEN_PREFIX: &str = "dckr_";
-
-/// Tells which names already have repositories, so that a new account does not get somebody else's repositories.
-#[async_trait]
-pub trait Namespaces: Send + Sync {
-    /// Whether any repositories exist below `name`; `None` if that cannot be determined now.
-    async fn has_repositories(&self, name: &str) -> Option<bool>;
-}
 
 /// What is known about a user name and password without querying the LDAP directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +152,7 @@ impl Guard {
                 }
             }
             let person = match ldap.ask(Query::Login { name: user, password }).await? {
-                Found::Person(person) => person,
+                Found::Person(person) => self.with_named_groups(ldap, *person).await,
                 Found::Nobody => return Err(Refusal::Invalid),
                 Found::WrongPassword => {
                     cache.passwords.insert(key, (None, now));
@@ -177,6 +170,26 @@ impl Guard {
         })
     }
 
+    /// Adds the groups that the settings or a team name by their DN. An account stores no other DNs, which are long.
+    async fn with_named_groups(&self, ldap: &Ldap, mut person: Person) -> Person {
+        let directory = self.accounts.current().await;
+        let rules = &ldap.settings.groups;
+        let of_teams =
+            directory.organisations.values().flat_map(|organisation| organisation.groups.values()).flatten();
+        for named in rules.allowed.iter().chain(&rules.administrators).chain(of_teams) {
+            if person.memberships.has_dn(named) {
+                person.groups.insert(named.clone());
+            } else if Case::Ignored.finds(&person.memberships.ambiguous, named) {
+                tracing::warn!(
+                    group = named,
+                    user = person.name,
+                    "several LDAP groups have this name, so it gives the user no permissions; name the group by its DN"
+                );
+            }
+        }
+        person
+    }
+
     async fn known_by_ldap(&self, name: &str) -> Result<Caller, Refusal> {
         // Refuse a name that is in the password file: `known` would return the rights of that other user.
         if self.file().await.hash(name).is_some() {
@@ -191,19 +204,16 @@ impl Guard {
         let is_admitted = ldap.settings.groups.admit(&person.groups, Case::Ignored);
         let directory = self.accounts.current().await;
         let is_new = directory.account_of(person).is_none() && directory.account(&new_name).is_none();
-        let mut is_in_use = self.file().await.hash(&new_name).is_some();
-        if is_new && is_admitted && !is_in_use {
-            let unknown =
-                || AccountError::Unavailable(format!("cannot look for repositories below {new_name}/"));
-            let namespaces = self.namespaces.get().and_then(Weak::upgrade).ok_or_else(unknown)?;
-            is_in_use = namespaces.has_repositories(&new_name).await.ok_or_else(unknown)?;
-        }
+        let is_in_file = self.file().await.hash(&new_name).is_some();
+        let used = if is_new && is_admitted { Some(self.accounts.use_of(&new_name).await?) } else { None };
         let now_ms = self.accounts.now_ms();
         let decide = |directory: &Directory| -> Result<_, AccountError> {
             let (name, account) = match directory.account_of(person) {
                 Some((name, account)) => (name.clone(), account.clone()),
                 None if !is_admitted => return Err(excluded(person)),
-                None => (new_name.clone(), self.first_ldap_login(directory, person, &new_name, is_in_use)?),
+                None => {
+                    (new_name.clone(), self.first_ldap_login(directory, person, &new_name, is_in_file, used)?)
+                }
             };
             if account.disabled {
                 return Err(AccountError::Denied(format!("{name} is disabled")));
@@ -218,13 +228,15 @@ impl Guard {
         self.accounts.update(decide).await
     }
 
-    /// The account for an unknown person: one that an administrator prepared, or a new one.
+    /// The account for an unknown person: one that an administrator prepared, or a new one. `used` is `None` if the
+    /// login began with an account.
     fn first_ldap_login(
         &self,
         directory: &Directory,
         person: &Person,
         name: &str,
-        is_in_use: bool,
+        is_in_file: bool,
+        used: Option<NameUse>,
     ) -> Result<User, AccountError> {
         let refused = |why: String| {
             let subject = format!("{LINK_PREFIX}{}", person.name.replace('\'', r"'\''"));
@@ -233,24 +245,27 @@ impl Guard {
                  --subject='{subject}'`, for a new account after `dockless user add NAME --ldap`"
             ))
         };
-        // The directory assigns names, so an administrator who wrote this name into a rule or team meant this person.
+        // The directory assigns names, so an administrator who wrote this name into a rule meant this person.
         // That does not hold if `name` is only a simplified form of the person's name, which many people may share.
         let is_meant = person.name.eq_ignore_ascii_case(name);
         if let Some(account) = directory.account(name) {
-            if !account.is_prepared() || !is_meant || is_in_use {
+            if !account.is_prepared() || !is_meant || is_in_file {
                 return Err(refused(format!("there is another user {name} here")));
             }
             return Ok(account.clone());
         }
         check_free(directory, name).map_err(|error| refused(error.to_string()))?;
+        let used = used.ok_or_else(|| refused("the accounts have changed meanwhile".to_owned()))?;
+        let unreserved =
+            self.accounts.check_unreserved(directory, name, used, &format!("user add {name} --ldap"));
+        unreserved.map_err(|error| refused(error.to_string()))?;
         let rules = self.rules.load();
         let is_named = rules.settings.administrators.iter().any(|user| user == name)
-            || rules.account_policy.rules().iter().any(|rule| rule.users.iter().any(|user| user == name))
-            || directory.rights(name).is_some();
+            || rules.account_policy.rules().iter().any(|rule| rule.users.iter().any(|user| user == name));
         let is_for_this_person = is_meant && is_named;
         let is_for_another = is_promised(&rules, directory, name) && !is_for_this_person;
-        if is_in_use || is_reserved(&rules, directory, name) || is_for_another {
-            return Err(refused(format!("the name {name} is reserved here, or has repositories already")));
+        if is_in_file || is_reserved(&rules, directory, name) || is_for_another {
+            return Err(refused(format!("the name {name} is reserved here")));
         }
         Ok(User { created_ms: self.accounts.now_ms(), ..User::default() })
     }
@@ -304,7 +319,7 @@ impl Guard {
     /// Queries the directory and updates the account. Returns whether the person is still in the directory.
     async fn ask_and_store(&self, ldap: &Ldap, name: &str, subject: &str) -> Result<bool, Refusal> {
         let person = match ldap.ask(Query::Subject(subject)).await? {
-            Found::Person(person) => Some(person),
+            Found::Person(person) => Some(self.with_named_groups(ldap, *person).await),
             Found::Nobody | Found::WrongPassword => None,
         };
         let now_ms = self.accounts.now_ms();
@@ -350,7 +365,11 @@ impl Guard {
 }
 
 fn excluded(person: &Person) -> AccountError {
-    AccountError::Denied(format!("{} is in none of `ldap.allowed_groups`", person.name))
+    let mut why = format!("{} is in none of `ldap.allowed_groups`", person.name);
+    if let Some(name) = person.memberships.ambiguous.first() {
+        why = format!("{why}; a name that several groups have, such as {name}, counts only as a DN");
+    }
+    AccountError::Denied(why)
 }
 
 fn refusal(error: AccountError) -> Refusal {

@@ -1,6 +1,5 @@
 //! Runs one query against one LDAP server, over a connection that is opened for that query alone.
 
-use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use ldap3::{LdapConnAsync, LdapConnSettings, LdapResult, Scope, SearchEntry, Sea
 use reqwest::Url;
 
 use super::error::{ServerError, SettingsError};
+use super::groups::Memberships;
 use super::person::{self, Address, Person};
 use super::{Found, Ldap, Query, Settings, can_be_sent, filter};
 use crate::openid::is_on_this_machine;
@@ -22,8 +22,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(8);
 
 /// Maximum number of groups per person: as many as fit into a Windows access token.
 const GROUPS_MAX: usize = 1_015;
-/// Maximum length of a group name in bytes.
-const GROUP_BYTES_MAX: usize = 256;
+/// The number of group names in one search. Their groups stay well below the 500 entries that OpenLDAP sends by default.
+const NAMES_PER_SEARCH: usize = 100;
 
 /// Result codes (RFC 4511, appendix A).
 const SUCCESS: u32 = 0;
@@ -133,7 +133,7 @@ impl Connection<'_> {
         {
             return Ok(Found::WrongPassword);
         }
-        Ok(Found::Person(Person::new(&entry, name.clone(), groups)))
+        Ok(Found::Person(Box::new(Person::new(&entry, name.clone(), groups))))
     }
 
     /// The entry that matches a query, if exactly one does.
@@ -173,7 +173,7 @@ impl Connection<'_> {
         }
     }
 
-    async fn groups(&mut self, dn: &str, user: &str) -> Result<BTreeSet<String>, ServerError> {
+    async fn groups(&mut self, dn: &str, user: &str) -> Result<Memberships, ServerError> {
         let Settings { group_base, group_filter, .. } = self.settings;
         let filter = filter::groups(group_filter, dn, user);
         let (entries, result) =
@@ -191,8 +191,21 @@ impl Connection<'_> {
                 "a user has too many LDAP groups, and gets only the first; narrow `ldap.group_base`"
             ),
         }
-        let names = entries.iter().flat_map(|entry| person::texts(entry, "cn"));
-        Ok(names.filter(|name| name.len() <= GROUP_BYTES_MAX).take(GROUPS_MAX).cloned().collect())
+        let mut memberships = Memberships::of(&entries, GROUPS_MAX);
+        let names = Vec::from_iter(memberships.names.iter().cloned());
+        for asked in names.chunks(NAMES_PER_SEARCH) {
+            let filter = filter::namesakes(asked);
+            let (found, result) =
+                self.search(group_base, Scope::Subtree, &filter, vec!["cn".to_owned()], GROUPS_MAX).await?;
+            match result {
+                Some(result) if result.rc == SUCCESS => memberships.exclude_namesakes(asked, Some(&found)),
+                Some(result) if result.rc != SIZE_LIMIT_EXCEEDED => {
+                    return Err(ServerError::Search { base: group_base.clone(), result: Box::new(result) });
+                }
+                _ => memberships.exclude_namesakes(asked, None),
+            }
+        }
+        Ok(memberships)
     }
 
     async fn has_password(&mut self, dn: &str, password: &str) -> Result<bool, ServerError> {

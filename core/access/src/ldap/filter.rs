@@ -51,6 +51,15 @@ pub(super) fn groups(template: &str, dn: &str, user: &str) -> String {
     parts.join(ldap_escape(dn).as_ref())
 }
 
+/// The filter for the groups that have one of these names. People have a `cn` too, and may be below the same base.
+pub(super) fn namesakes(names: &[String]) -> String {
+    let mut any_name = String::new();
+    for name in names {
+        any_name.extend(["(cn=", ldap_escape(name.as_str()).as_ref(), ")"]);
+    }
+    format!("(&(|{any_name})(!(objectClass=person)))")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

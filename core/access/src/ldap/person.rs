@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use dockless_oci::hex;
 use ldap3::SearchEntry;
 
+use super::groups::Memberships;
+
 /// The attribute with an entry's id in Active Directory. Its value is binary.
 const GUID: &str = "objectGUID";
 
@@ -33,13 +35,56 @@ const CLOCK_SKEW_MS: u64 = 5 * 60_000;
 /// The attributes that change with the password: in Active Directory, with OpenLDAP's ppolicy, and in FreeIPA.
 const PASSWORD_TIMES: [&str; 3] = ["pwdLastSet", "pwdChangedTime", "krbLastPwdChange"];
 
-/// The attributes that [`is_disabled`] reads.
-const STATES: [&str; 5] = [
-    "userAccountControl",
-    "accountExpires",
-    "nsAccountLock",
-    "pwdAccountLockedTime",
-    "krbPrincipalExpiration",
+/// How the value of an attribute says that an account has ended.
+#[derive(Clone, Copy)]
+enum Ending {
+    /// It is this text, in any case.
+    Is(&'static str),
+    /// It has the bit [`DISABLED`].
+    ControlBits,
+    /// Samba's flags have a `D`.
+    SambaFlags,
+    /// A generalised time has passed.
+    Until,
+    /// As `Until`, but the start of 1970 means never.
+    UntilUnlessZero,
+    /// A generalised time has not come yet.
+    From,
+    /// A count of 100 ns since 1601 has passed.
+    UntilWindowsTime,
+    /// A count of this many milliseconds since 1970 has passed.
+    UntilCount(u64),
+}
+
+/// The attributes with which directories end an account.
+const ENDINGS: [(&str, Ending); 19] = [
+    // Active Directory, and its Lightweight Directory Services.
+    ("userAccountControl", Ending::ControlBits),
+    ("accountExpires", Ending::UntilWindowsTime),
+    ("msDS-UserAccountDisabled", Ending::Is("true")),
+    // OpenLDAP's ppolicy.
+    ("pwdAccountLockedTime", Ending::Is(LOCKED_PERMANENTLY)),
+    ("pwdStartTime", Ending::From),
+    ("pwdEndTime", Ending::Until),
+    // 389 Directory Server and FreeIPA.
+    ("nsAccountLock", Ending::Is("true")),
+    // MIT Kerberos and Heimdal.
+    ("krbPrincipalExpiration", Ending::UntilUnlessZero),
+    ("krb5ValidEnd", Ending::Until),
+    // RFC 2307 and Samba.
+    ("shadowExpire", Ending::UntilCount(24 * 3600 * 1000)),
+    ("sambaAcctFlags", Ending::SambaFlags),
+    ("sambaKickoffTime", Ending::UntilCount(1000)),
+    // OpenDJ and its descendants.
+    ("ds-pwp-account-disabled", Ending::Is("true")),
+    ("ds-pwp-account-expiration-time", Ending::Until),
+    // eDirectory.
+    ("loginDisabled", Ending::Is("true")),
+    ("loginExpirationTime", Ending::Until),
+    // Oracle Internet Directory, authentik and GLAuth.
+    ("orclIsEnabled", Ending::Is("disabled")),
+    ("ak-active", Ending::Is("false")),
+    ("accountStatus", Ending::Is("inactive")),
 ];
 
 /// `ACCOUNTDISABLE` in `userAccountControl`.
@@ -58,8 +103,9 @@ pub(crate) struct Person {
     pub(crate) subject: String,
     /// The name, as the directory spells it.
     pub(crate) name: String,
-    /// The names of the groups.
+    /// The names by which the groups count.
     pub(crate) groups: BTreeSet<String>,
+    pub(crate) memberships: Memberships,
     /// When the password last changed, if the directory shows that.
     pub(crate) password_time: Option<String>,
     /// The subject in its DN form.
@@ -79,7 +125,8 @@ pub(crate) enum Continuity {
 }
 
 impl Person {
-    pub(super) fn new(entry: &SearchEntry, name: String, groups: BTreeSet<String>) -> Self {
+    pub(super) fn new(entry: &SearchEntry, name: String, memberships: Memberships) -> Self {
+        let groups = memberships.names.clone();
         let subject = subject(entry);
         let by_name = format!("{DN}={}", entry.dn);
         let created = text(entry, CREATED);
@@ -87,8 +134,17 @@ impl Person {
         let id = Some(subject.clone()).filter(|subject| *subject != by_name);
         let of_password = password_time.as_ref().map(|time| format!("{PASSWORD_MARK}{time}"));
         let marks = [id, created.map(|time| format!("{CREATED}={time}")), of_password].into_iter().flatten();
-        let created_ms = created.and_then(unix_ms);
-        Self { marks: marks.collect(), subject, name, groups, password_time, by_name, created_ms }
+        let created_ms = created.and_then(unix_ms).and_then(|time_ms| time_ms.try_into().ok());
+        Self {
+            marks: marks.collect(),
+            subject,
+            name,
+            groups,
+            memberships,
+            password_time,
+            by_name,
+            created_ms,
+        }
     }
 
     /// Whether `subject` is the id or the DN of the entry.
@@ -149,10 +205,17 @@ pub(crate) fn mark_after_absence(subject: &str, mark: Option<String>) -> Option<
     }
 }
 
-/// Reads a generalised time (RFC 4517, section 3.3.13). Servers write it in UTC.
-fn unix_ms(time: &str) -> Option<u64> {
-    let time = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", time.get(..14)?).ok()?;
-    jiff::tz::Offset::UTC.to_timestamp(time).ok()?.as_millisecond().try_into().ok()
+/// Reads a generalised time (RFC 4517, section 3.3.13), without its fraction.
+fn unix_ms(time: &str) -> Option<i64> {
+    let (local, zone) = time.split_at(time.find(['Z', '+', '-']).unwrap_or(time.len()));
+    // Minutes and seconds may be missing.
+    let digits = format!("{:0<14}", local.split(['.', ',']).next()?);
+    let local = jiff::civil::DateTime::strptime("%Y%m%d%H%M%S", digits).ok()?;
+    let local_ms = jiff::tz::Offset::UTC.to_timestamp(local).ok()?.as_millisecond();
+    // `+HHMM`, `+HH` or `Z`.
+    let offset: i64 =
+        if matches!(zone, "" | "Z") { 0 } else { format!("{zone:0<5}").parse::<i16>().ok()?.into() };
+    Some(local_ms - (offset / 100 * 60 + offset % 100) * 60_000)
 }
 
 /// A parsed subject, which says how to look up the person's entry.
@@ -180,7 +243,7 @@ pub(super) fn attributes(name_attribute: &str) -> Vec<String> {
         .into_iter()
         .chain(IDS)
         .chain(PASSWORD_TIMES)
-        .chain(STATES)
+        .chain(ENDINGS.map(|(attribute, _)| attribute))
         .map(str::to_owned)
         .collect()
 }
@@ -216,16 +279,30 @@ fn password_time(entry: &SearchEntry) -> Option<String> {
 ///
 /// A lock after wrong passwords does not count, because anybody could otherwise end the sessions of other people.
 pub(super) fn is_disabled(entry: &SearchEntry, now_ms: u64) -> bool {
-    let [control, expires, lock, locked_since, principal_expires] =
-        STATES.map(|attribute| text(entry, attribute));
-    let number = |text: Option<&str>| text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-    // `accountExpires` counts units of 100 ns since 1601. The value 0 means never, so the range below begins at 1.
-    let expires_ms = number(expires) / 10_000;
-    number(control) & DISABLED != 0
-        || (1..=now_ms + WINDOWS_EPOCH_MS).contains(&expires_ms)
-        || lock.is_some_and(|lock| lock.eq_ignore_ascii_case("true"))
-        || locked_since == Some(LOCKED_PERMANENTLY)
-        || principal_expires.and_then(unix_ms).is_some_and(|end_ms| (1..=now_ms).contains(&end_ms))
+    ENDINGS
+        .iter()
+        .any(|(attribute, ending)| texts(entry, attribute).iter().any(|value| ending.applies(value, now_ms)))
+}
+
+impl Ending {
+    fn applies(self, value: &str, now_ms: u64) -> bool {
+        // Directories write 0 or a negative number for "never".
+        let number = value.parse::<u64>().unwrap_or(0);
+        let signed_now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
+        match self {
+            Self::Is(text) => value.eq_ignore_ascii_case(text),
+            Self::ControlBits => number & DISABLED != 0,
+            Self::SambaFlags => value.contains('D'),
+            Self::Until => unix_ms(value).is_some_and(|end_ms| end_ms <= signed_now_ms),
+            Self::UntilUnlessZero => {
+                unix_ms(value).is_some_and(|end_ms| end_ms != 0 && end_ms <= signed_now_ms)
+            }
+            // A time that cannot be read is beyond the calendar, as the end of the year 9999 is.
+            Self::From => unix_ms(value).is_none_or(|start_ms| start_ms > signed_now_ms),
+            Self::UntilWindowsTime => number != 0 && number / 10_000 <= now_ms + WINDOWS_EPOCH_MS,
+            Self::UntilCount(unit_ms) => number != 0 && number.saturating_mul(unit_ms) <= now_ms,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -274,7 +351,7 @@ mod tests {
             (("ipaUniqueID", "1"), None, Some(THEN), Same),
             (("ipaUniqueID", "1"), None, None, Unproven),
         ] {
-            let person = Person::new(&entry(&[attribute]), "a".to_owned(), BTreeSet::new());
+            let person = Person::new(&entry(&[attribute]), "a".to_owned(), Memberships::default());
             let found = person.continuity("dn=uid=a,dc=b", mark, THEN, confirmed_ms);
             assert_eq!(found, expected, "{attribute:?} {mark:?} {confirmed_ms:?}");
         }
@@ -289,6 +366,17 @@ mod tests {
             ("accountExpires", "132223104000000000", "9223372036854775807"),
             ("accountExpires", "132223104000000000", "0"),
             ("krbPrincipalExpiration", "20240101000000Z", "20300101000000Z"),
+            ("krbPrincipalExpiration", "20240101000000Z", "19700101000000Z"),
+            ("pwdEndTime", "000001010000Z", "99991231235959Z"),
+            ("pwdEndTime", "2024010100Z", "20300101000000.5Z"),
+            // It is 15:06 UTC.
+            ("pwdEndTime", "202506151700+0200", "202506151500-01"),
+            ("pwdStartTime", "20300101000000Z", "20240101000000Z"),
+            ("shadowExpire", "1", "-1"),
+            ("shadowExpire", "20000", "99999"),
+            ("sambaAcctFlags", "[DU         ]", "[UL         ]"),
+            ("sambaKickoffTime", "1700000000", "0"),
+            ("loginDisabled", "TRUE", "FALSE"),
             ("nsAccountLock", "TRUE", "false"),
             ("pwdAccountLockedTime", "000001010000Z", "20250101000000Z"),
         ] {

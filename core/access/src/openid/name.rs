@@ -4,7 +4,7 @@ use crate::NameProof;
 
 use crate::openid::claims::Claims;
 
-/// Returns the user's name, in lower case and without a domain, and how far the provider vouches for it.
+/// Returns the user's name, in lower case, and how far the provider vouches for it.
 ///
 /// The name is taken from the claim called `claim`, or else from the email address, or else from the full name.
 /// `domains` are the email domains that the operator admits; an empty list admits all.
@@ -17,33 +17,36 @@ pub(crate) fn name_of(claims: &Claims, claim: &str, domains: &[String]) -> (Stri
             .rsplit_once('@')
             .is_some_and(|(_, domain)| domains.iter().any(|admitted| admitted.eq_ignore_ascii_case(domain)))
     };
-    let is_email = email.is_some_and(|email| email.eq_ignore_ascii_case(text));
-    let verified = if is_email { claims.email_verified() } else { None };
-    // Trust a user name without `email_verified`, because Microsoft Entra ID has user names in the form of email
-    // addresses and does not send that claim.
     let is_user_name = configured_name.is_some() && claim != "email";
     let has_admitted_email = claims.email_verified() == Some(true) && email.is_some_and(is_admitted);
-    // The first case that applies decides. A trusted address in an admitted domain is verified. Other users are refused
-    // if the operator lists domains and they have no verified address in them. A plain user name is verified. A
-    // verified address in an unlisted domain counts only if it comes from the configured claim.
-    let proof = if is_admitted(text) && verified.unwrap_or(is_user_name) {
+    // Microsoft Entra ID has user names in the form of addresses, and sends no `email_verified`. Where a provider does
+    // verify addresses, a user may have chosen such a name.
+    let is_trusted_address = match claims.email_verified() {
+        None => is_user_name,
+        Some(_) => has_admitted_email && (is_user_name || email == Some(text)),
+    };
+    let proof = if is_admitted(text) && is_trusted_address {
         NameProof::Verified
     } else if !domains.is_empty() && !has_admitted_email {
         NameProof::ForeignDomain
     } else if is_user_name && !text.contains('@') {
         NameProof::Verified
-    } else if configured_name.is_some() && verified == Some(true) {
-        NameProof::AnyDomain
     } else {
         NameProof::Unverified
     };
-    let without_domain = text.rsplit_once('@').map_or(text, |(person, _)| person);
-    (without_domain.to_ascii_lowercase(), proof)
+    let name = match text.rsplit_once('@') {
+        Some((person, _)) if proof == NameProof::Verified => person.to_owned(),
+        // Keep the domain, so that nobody takes the account for that of a colleague. With its dots, the name would look
+        // like the host of a registry.
+        Some((person, domain)) => format!("{person}@{}", domain.replace('.', "-")),
+        None => text.to_owned(),
+    };
+    (name.to_ascii_lowercase(), proof)
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::NameProof::{AnyDomain, ForeignDomain, Unverified, Verified};
+    use crate::NameProof::{ForeignDomain, Unverified, Verified};
     use serde_json::{Value, json};
 
     use super::*;
@@ -82,21 +85,33 @@ mod tests {
             ("user", json!({ "name": "dana@a.test" }), [Unverified, ForeignDomain]),
             ("email", json!({ "email": "dana@a.test" }), [Unverified, ForeignDomain]),
             ("email", json!({ "email": "dana" }), [Unverified, ForeignDomain]),
-            ("email", json!({ "email": "dana@b.test", "email_verified": true }), [AnyDomain, ForeignDomain]),
+            ("email", json!({ "email": "dana@b.test", "email_verified": true }), [Unverified, ForeignDomain]),
+            (
+                "user",
+                json!({ "user": "dana@a.test", "email": "eve@b.test", "email_verified": true }),
+                [Unverified, ForeignDomain],
+            ),
         ] {
             let found = [Vec::new(), vec!["a.test".to_owned()]]
-                .map(|domains| name_of(&claims(sent.clone()), claim, &domains));
-            assert_eq!(found, expected.map(|proof| ("dana".to_owned(), proof)), "{sent}");
+                .map(|domains| name_of(&claims(sent.clone()), claim, &domains).1);
+            assert_eq!(found, expected, "{sent}");
         }
     }
 
     #[test]
+    fn only_an_address_of_the_company_loses_its_domain() {
+        let claims = claims(json!({ "email": "Dana@a.test", "email_verified": true }));
+        assert_eq!(name_of(&claims, "email", &["a.test".to_owned()]).0, "dana");
+        assert_eq!(name_of(&claims, "email", &[]).0, "dana@a-test");
+    }
+
+    #[test]
     fn userinfo_verifies_only_its_own_address() {
-        for (described, expected) in [("dana@a.test", AnyDomain), ("eve@a.test", Unverified)] {
+        for (described, expected) in [("dana@a.test", Verified), ("eve@a.test", ForeignDomain)] {
             let mut claims = claims(json!({ "email": "dana@a.test" }));
             let user = json!({ "sub": "7", "email": described, "email_verified": true });
             claims.complete(serde_json::from_value(user).unwrap()).unwrap();
-            assert_eq!(name_of(&claims, "email", &[]), ("dana".to_owned(), expected));
+            assert_eq!(name_of(&claims, "email", &["a.test".to_owned()]).1, expected);
         }
     }
 }

@@ -97,7 +97,7 @@ async fn a_user_logs_in_and_other_answers_are_refused() {
     let (state, rest) = begun.proof.split_once('.').unwrap();
     *nonce.lock().unwrap() = rest.split('.').next().unwrap().to_owned();
     let user = client.finish(callback, &begun.proof, state, "good").await.unwrap();
-    assert_eq!((user.name.as_str(), user.identity.subject.as_str()), ("alice", "7"));
+    assert_eq!((user.name.as_str(), user.identity.subject.as_str()), ("alice@example-org", "7"));
     assert!(
         client
             .finish(callback, &begun.proof, "other", "good")

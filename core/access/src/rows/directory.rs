@@ -17,6 +17,7 @@ pub(crate) const USER: &str = dockless_meta::RowKind::User.prefix();
 pub(crate) const ORGANISATION: &str = dockless_meta::RowKind::Organisation.prefix();
 pub(crate) const TOKEN: &str = dockless_meta::RowKind::Token.prefix();
 pub(crate) const PUBLIC: &str = dockless_meta::RowKind::Public.prefix();
+pub(crate) const FORMER_ACCOUNT: &str = dockless_meta::RowKind::FormerAccount.prefix();
 pub(crate) const WITHHELD: &str = dockless_meta::RowKind::Withheld.prefix();
 
 /// The maximum length of a chain of tokens in which each token was used to create the next. Each request checks the

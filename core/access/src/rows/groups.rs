@@ -14,7 +14,7 @@ pub struct GroupRules {
     pub allowed: Vec<String>,
     /// The groups whose members are administrators.
     pub administrators: Vec<String>,
-    /// How long the groups that were learned at a login stay valid; `None` means until the next login.
+    /// How long a login at the provider confirms a user and the groups; `None` means until the next login.
     pub valid_for: Option<Duration>,
 }
 

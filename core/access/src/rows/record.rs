@@ -7,6 +7,7 @@
 //! | `organisation/NAME` | [`Organisation`] |
 //! | `token/ID` | [`Token`] |
 //! | `public/PATTERN` | [`Public`]: repositories that everybody may pull |
+//! | `job/former-account/NAME` | [`FormerAccount`]: an account of this name was removed |
 //! | `withheld/NAME` | [`Withheld`]: repositories that only administrators may access |
 //!
 //! A robot is a machine account that belongs to a user or an organisation, and that consists of one token. Clusters and
@@ -110,8 +111,8 @@ pub struct User {
     /// the last check.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<String>,
-    /// When `groups` was stored, in milliseconds since 1970. `None` while the LDAP directory has not confirmed the
-    /// user.
+    /// When `groups` was stored, in milliseconds since 1970: for an OpenID user, the time of the last login or link.
+    /// `None` while the LDAP directory has not confirmed the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups_ms: Option<u64>,
 }
@@ -120,6 +121,11 @@ impl User {
     /// Whether an administrator created the account for somebody who has not logged in yet.
     pub(crate) fn is_prepared(&self) -> bool {
         self.password.is_none() && self.identity.is_none() && self.link_id.is_none()
+    }
+
+    /// Whether the user has a password, in the account or in the password file.
+    pub(crate) fn has_own_login(&self) -> bool {
+        self.password.is_some() || self.file_user
     }
 
     /// Whether the password file has a different person under this account's name. The account and its tokens are then
@@ -238,6 +244,10 @@ impl Token {
 /// Marks repositories that everybody may list and pull. The pattern is in the key of the row, so the value is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Public {}
+
+/// Marks the name of a removed account. The name is in the key of the row, so the value is empty.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct FormerAccount {}
 
 /// Repositories that only administrators may access. When accounts in a swarm have the same name, one keeps the name,
 /// and the repositories of the others are withheld.

@@ -14,8 +14,8 @@ use crate::reader::Reader;
 impl Reader {
     /// The repositories that a client may mean, the most likely first.
     ///
-    /// `library/alpine` can mean the repository on docker.io, unless somebody has pushed to that name. `reference` is
-    /// the requested tag or digest.
+    /// `library/alpine` can mean the repository on docker.io, unless that name has or had images here, or is being
+    /// moved in. `reference` is the requested tag or digest.
     pub fn meant<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -46,7 +46,10 @@ impl Reader {
                 let wanted = if has_pushed_content { reference.map(std::slice::from_ref) } else { None };
                 names.refresh(asked, wanted).await;
             }
-            if self.was_pushed_to(asked)? {
+            // Look into the ledger again afterwards, because the repository may have arrived meanwhile.
+            let is_arriving =
+                !is_by_digest && !self.is_own(asked)? && self.fetcher.sources.hand_over(asked).await?;
+            if is_arriving || self.is_own(asked)? {
                 return Ok(vec![context.clone()]);
             }
             // Try the local repository first: a digest means the same content in both, and a copy here saves an
@@ -69,8 +72,12 @@ impl Reader {
         if name.explicit {
             return Some(name);
         }
-        let was_pushed = self.was_pushed_to(&context.repository).ok()?;
-        if was_pushed { None } else { Some(name) }
+        if self.is_own(&context.repository).ok()? { None } else { Some(name) }
+    }
+
+    /// Whether a name has or had pushed images, so that it never stands for the repository of another registry.
+    fn is_own(&self, repository: &RepositoryName) -> Result<bool, Error> {
+        Ok(self.was_pushed_to(repository)? || self.local.view()?.is_reserved(repository)?)
     }
 
     /// Whether a repository exists because of a push. On a member of a swarm, a repository can also exist because pulls

@@ -324,7 +324,7 @@ proptest! {
         prop_assert_eq!(view(&restored).index(), index);
     }
 
-    /// After everything was deleted and has left the bin, only orphans and totals remain.
+    /// After everything was deleted and has left the bin, only orphans, totals and reserved names remain.
     #[test]
     fn deleted_content_leaves_no_rows(commands in prop::collection::vec(command(), 1..60)) {
         let tables = MemoryTables::new();
@@ -339,7 +339,8 @@ proptest! {
         let deleted = view(&trial).bin().entries(&crate::BinScope::All, None, 1000).unwrap();
         all.extend(deleted.into_iter().map(|entry| Command::forget_deleted(entry.repository, entry.digest, u64::MAX)));
         run(&tables, &entries(all));
-        for (table, rows) in dump(&tables) {
+        for (table, mut rows) in dump(&tables) {
+            rows.retain(|row| !row.key.starts_with(crate::RowKind::LastRemoval.prefix().as_bytes()));
             prop_assert!(rows.is_empty() || matches!(table, Table::Meta | Table::Events), "{:?}: {:?}", table, rows);
         }
         prop_assert_eq!(view(&tables).totals().unwrap(), crate::answer::Totals::default());

@@ -248,6 +248,7 @@ impl Facts<'_> {
             O::RenameRepository => {
                 Change::Single(Kind::RepositoryRename, ("rename", "renamed"), self.repository().to_owned())
             }
+            O::UnreserveName => upkeep(("free", "freed"), &format!("the name {}", self.repository())),
             O::RestoreImages => self.of_bin(Kind::ImageRestore, RESTORE),
             O::PurgeImages => self.of_bin(Kind::ImagePurge, ("purge", "purged")),
             O::RequestScans => Change::Scan(self.image(part("reference"))),

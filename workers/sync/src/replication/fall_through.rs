@@ -149,7 +149,33 @@ impl Source for FallThrough {
         Ok(Some(tags).filter(|tags| !tags.is_empty()))
     }
 
-    /// They are listed once their first image has arrived.
+    async fn hands_over(&self, repository: &RepositoryName) -> Result<bool, SourceError> {
+        let Some(there) = self.there(repository) else { return Ok(false) };
+        let tags = self.answer(self.rule.remote.tags(&there).await).await?;
+        Ok(tags.is_some_and(|tags| !tags.is_empty()))
+    }
+
+    async fn hands_over_below(&self, namespace: &str) -> Result<bool, SourceError> {
+        let images = &self.rule.images;
+        let below = format!("{namespace}/");
+        let arrives_below = |there: &RepositoryName| {
+            images.inner(there).is_some()
+                && images.route(there).is_ok_and(|route| route.to.as_str().starts_with(&below))
+        };
+        if images.named().any(|there| arrives_below(&there)) {
+            return Ok(true);
+        }
+        let (_, prefix) = images.prefixes();
+        if !images.has_patterns() || !(prefix.is_empty() || prefix.starts_with(&below)) {
+            return Ok(false);
+        }
+        let catalog = self.answer(self.rule.remote.repositories().await.map(Some)).await?.unwrap_or_default();
+        Ok(catalog
+            .iter()
+            .filter_map(|name| RepositoryName::parse(name).ok())
+            .any(|there| arrives_below(&there)))
+    }
+
     /// The status of the rule has the problems.
     async fn status(&self) -> SourceStatus {
         SourceStatus { description: self.rule.description(), ..Default::default() }

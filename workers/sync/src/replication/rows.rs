@@ -128,6 +128,20 @@ impl Rows {
         Ok(!self.ledger.view()?.earlier_targets(repository, tag, 1)?.is_empty())
     }
 
+    /// Reserves the name of a repository of which a move has brought no tag, because the move may end without it.
+    pub(super) fn reserve_name(
+        &self,
+        changes: &mut Changes,
+        repository: &RepositoryName,
+    ) -> Result<(), Error> {
+        let view = self.ledger.view()?;
+        if view.usage(repository)?.tags == 0 && !view.is_reserved(repository)? {
+            let AccountChange { key, after, .. } = view.reserving_of_name(repository)?;
+            changes.insert(key, after);
+        }
+        Ok(())
+    }
+
     fn intent_key(&self, inner: &str, tag: &Tag) -> String {
         self.rule_key(&format!("{SETTING}{inner}:{tag}"))
     }

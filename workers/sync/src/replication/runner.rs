@@ -437,6 +437,11 @@ impl Runner {
                         Ok(done.bytes)
                     }
                     Err(error) => {
+                        if pass.is_move()
+                            && let Err(error) = self.rows.reserve_name(&mut changes, &route.to)
+                        {
+                            tracing::debug!(repository = %route.to, %error, "reserving a name failed; the next comparison repeats it");
+                        }
                         // In an outage, all tags fail for one reason.
                         if *reason != error.to_string() {
                             reason = error.to_string().into();

@@ -44,7 +44,7 @@ fn a_token_of_an_administrator_creates_no_login_beyond_its_expiry() {
         );
         let of_others = [
             fixture.run(|accounts, _| accounts.set_password(&holder, "bob", "battery staple")),
-            fixture.run(|accounts, _| accounts.add_user(&holder, "carol", None, true)),
+            fixture.run(|accounts, _| accounts.add_user(&holder, "carol", None, true, Refuse)),
             fixture.run(|accounts, _| accounts.set_administrator(&holder, "bob", true)),
             fixture.run(|_, _| fixture.access.link(&holder, "bob", None)),
         ];

@@ -30,13 +30,14 @@ fn credentials_that_the_last_known_accounts_lack_are_postponed() {
     let settings = Settings { accounts: true, ..Settings::default() };
     let access = Access::open(other.simulation.runtime(), None, Vec::new(), [1; 32], settings).unwrap();
     access.connect(store.clone());
+    access.connect_namespaces(Arc::downgrade(&*NAMESPACES));
     let refusal = |shown| other.simulation.block_on(access.authenticate(shown)).err();
     let basic = |user: &str| Credentials::Basic { user: user.into(), password: "correct horse".into() };
     assert_eq!(refusal(basic("alice")), None);
 
     store.fails.store(true, Ordering::Relaxed);
     let token = other.run(|accounts, operator| async move {
-        accounts.add_user(operator, "carol", Some("correct horse"), false).await?;
+        accounts.add_user(operator, "carol", Some("correct horse"), false, Refuse).await?;
         let request = TokenRequest { owner: "carol".into(), name: "ci".into(), ..TokenRequest::default() };
         accounts.add_token(operator, &request).await
     });

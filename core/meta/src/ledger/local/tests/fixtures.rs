@@ -30,9 +30,9 @@ fn dump(view: &View) -> Vec<(Table, Vec<Row>)> {
     tables.retain(|table| !matches!(table, Table::Orphans | Table::Events | Table::Meta | Table::Unused));
     let rows = |table: &Table| {
         let mut rows = view.tables().range(*table, b"", None, RANGE_ROWS_MAX).unwrap();
-        use crate::RowKind::{BinBlob, BinEntry, BinManifest, Revisions, TagHistory};
-        let added =
-            [TagHistory, Revisions, BinEntry, BinManifest, BinBlob].map(|kind| kind.prefix().as_bytes());
+        use crate::RowKind::{BinBlob, BinEntry, BinManifest, LastRemoval, Revisions, TagHistory};
+        let added = [TagHistory, Revisions, BinEntry, BinManifest, BinBlob, LastRemoval]
+            .map(|kind| kind.prefix().as_bytes());
         rows.retain(|row| {
             *table != Table::Accounts || !added.iter().any(|prefix| row.key.starts_with(prefix))
         });
