@@ -3,7 +3,7 @@
 use dockless_runtime::disk::{RealDisk, read_file};
 use dockless_testkit::machine::Kind;
 use dockless_testkit::process::free_port;
-use dockless_testkit::{ImageBuilder, Machine, pull};
+use dockless_testkit::{Image, ImageBuilder, Machine, pull};
 use futures_util::future::join_all;
 
 use super::{agents, has_problem, paths, sent_bytes, server, start_again, url, user, with_tls};
@@ -185,6 +185,48 @@ async fn a_consent_outlasts_restarts_and_a_refusal_ends_it_everywhere() {
     }
     first.stop();
     pull_with(&third, &secret, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_an_outage_a_login_gets_nothing_that_was_cached_after_its_consent() {
+    let mut registry = server();
+    let company = user(&registry, "alice");
+    let added = registry.ok("token add contractor --for alice");
+    let [contractor, id] = ["token", "id"].map(|key| added[key].as_str().unwrap());
+    let [earlier, own, later] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
+    let upstream = format!("[{{ address = 'hub.example={}' }}]", url(&registry));
+    let settings = [TOKEN, ("UPSTREAM", &*upstream)];
+    let [mut first, second] = agents(&settings).await;
+    let pull_with = async |agent: &Machine, password: &str, (tag, image): (&str, &Image), status: u16| {
+        let blobs = image.blobs().map(|blob| format!("blobs/{}", blob.digest));
+        let manifests = [tag, image.manifest.digest.as_str()].map(|name| format!("manifests/{name}"));
+        for path in manifests.into_iter().chain(blobs) {
+            let client = agent.client().with_basic("alice", password);
+            client.get(&format!("/v2/alice/app/{path}?ns=hub.example")).send().await.expect(status);
+        }
+    };
+    let [earlier, own, later] = [("1", &earlier), ("2", &own), ("3", &later)];
+    let pusher = registry.client().with_basic("alice", &company);
+    for (build, password) in [(earlier, company.as_str()), (own, contractor)] {
+        pusher.push_image("alice/app", Some(build.0), build.1).await;
+        pull_with(&first, password, build, 200).await;
+    }
+    // No agent learns of this.
+    registry.run(&["token", "rm", id]).expect(0);
+    pusher.push_image("alice/app", Some(later.0), later.1).await;
+    pull_with(&first, &company, later, 200).await;
+
+    registry.kill();
+    first.stop();
+    let first = start_again(first, &settings);
+    second.answers("/v2/alice/app/manifests/1?ns=hub.example", 401).await;
+    for agent in [&second, &first] {
+        pull_with(agent, &company, later, 200).await;
+        pull_with(agent, contractor, later, 503).await;
+        for build in [earlier, own] {
+            pull_with(agent, contractor, build, 200).await;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

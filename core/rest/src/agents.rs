@@ -53,6 +53,9 @@ pub struct Publicity {
     /// Whether the upstream last accepted or refused the login that the asking agent names in its request.
     #[serde(default)]
     pub consent: Option<Consent>,
+    /// When the agents first had the image in `tagged`, or else that in `in_engine`, in milliseconds since 1970.
+    #[serde(default)]
+    pub cached_ms: Option<u64>,
 }
 
 /// Whether an upstream registry accepted one login for one repository.

@@ -82,6 +82,21 @@ pub(crate) fn parents(registry: &Registry, copy: &RepositoryName, digest: &Diges
     view.and_then(|view| view.referencing(copy, digest, PARENTS_MAX).ok()).unwrap_or_default()
 }
 
+/// Content itself, and then the cached manifests that lead to it.
+pub(crate) fn with_ancestors(
+    registry: &Registry,
+    copy: &RepositoryName,
+    digest: &Digest,
+) -> impl Iterator<Item = Digest> {
+    let mut level = vec![digest.clone()];
+    (0..=DEPTH_MAX).flat_map(move |depth| {
+        if depth > 0 {
+            level = level.iter().flat_map(|digest| parents(registry, copy, digest)).collect();
+        }
+        level.clone()
+    })
+}
+
 /// Whether content itself `matches`, or a cached manifest that leads to it.
 pub(crate) fn is_part_of(
     registry: &Registry,
@@ -89,12 +104,5 @@ pub(crate) fn is_part_of(
     digest: &Digest,
     matches: impl Fn(&Digest) -> bool,
 ) -> bool {
-    let mut level = vec![digest.clone()];
-    for _ in 0..=DEPTH_MAX {
-        if level.iter().any(&matches) {
-            return true;
-        }
-        level = level.iter().flat_map(|digest| parents(registry, copy, digest)).collect();
-    }
-    false
+    with_ancestors(registry, copy, digest).any(|whole| matches(&whole))
 }

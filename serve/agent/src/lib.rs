@@ -221,7 +221,11 @@ impl Agent {
         Box::pin(async move {
             let memory = Memory::open(runtime.clone(), file).await;
             Arc::new(Self {
-                public: PublicContent { memory: memory.clone(), registries: registries.clone() },
+                public: PublicContent {
+                    clock: runtime.clock.clone(),
+                    memory: memory.clone(),
+                    registries: registries.clone(),
+                },
                 passwords: PasswordHasher::new(
                     runtime.clone(),
                     shared_salt.unwrap_or_else(|| memory.salt().to_owned()),

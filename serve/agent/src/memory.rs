@@ -1,5 +1,6 @@
 //! What an agent must know while its registries are down, also after a restart: the keys of the cluster's tokens, which
-//! content was public, which logins were allowed, and what was refused since. A guest also remembers who has pulled what.
+//! content was public, when it arrived, which logins were allowed, and what was refused since. A guest also remembers who
+//! has pulled what.
 //!
 //! Content is remembered by digest, because a repository may have become private since, and have new images.
 
@@ -58,6 +59,8 @@ struct Stored {
     /// Logins for repositories of mirrored registries, each with the time of the registry's latest answer.
     allowed_logins: Vec<(String, u64)>,
     refused_logins: Vec<(String, u64)>,
+    /// Content of mirrored registries, each with the time at which the agents first had it.
+    cached: Vec<(String, u64)>,
 }
 
 #[derive(Default)]
@@ -70,6 +73,7 @@ struct State {
     allowed_logins: LinkedHashMap<String, u64>,
     /// Apart from the allowed ones, which wrong passwords must not displace.
     refused_logins: LinkedHashMap<String, u64>,
+    cached: LinkedHashMap<String, u64>,
     is_changed: bool,
 }
 
@@ -107,6 +111,7 @@ impl Memory {
             tags,
             allowed_logins: stored.allowed_logins.into_iter().collect(),
             refused_logins: stored.refused_logins.into_iter().collect(),
+            cached: stored.cached.into_iter().collect(),
             is_changed: true,
         });
         let salt = if stored.salt.is_empty() { hex_id(&*runtime.entropy, 16) } else { stored.salt };
@@ -225,6 +230,24 @@ impl Memory {
             .is_none_or(|at_ms| at_ms / CONFIRMATION_SAVED_MS != consent.at_ms / CONFIRMATION_SAVED_MS);
     }
 
+    /// When the agents first had content, in milliseconds since 1970.
+    pub(crate) fn cached_ms(&self, copy: &RepositoryName, digest: &Digest) -> Option<u64> {
+        self.state.lock().cached.get(&entry(copy, digest)).copied()
+    }
+
+    /// Keeps the earliest time.
+    pub(crate) fn note_cached(&self, copy: &RepositoryName, digest: &Digest, at_ms: u64) {
+        let key = entry(copy, digest);
+        let mut state = self.state.lock();
+        if state.cached.to_back(&key).is_none_or(|known_ms| at_ms < *known_ms) {
+            state.cached.insert(key, at_ms);
+            state.is_changed = true;
+        }
+        if state.cached.len() > ENTRIES_MAX {
+            state.cached.pop_front();
+        }
+    }
+
     pub(crate) fn salt(&self) -> &str {
         &self.salt
     }
@@ -273,8 +296,8 @@ impl Memory {
             }
             let keys = state.keys.iter().map(ToString::to_string).collect();
             let [public, refused] = [&state.public, &state.refused].map(|set| set.iter().cloned().collect());
-            let [pulls, allowed_logins, refused_logins] =
-                [&state.pulls, &state.allowed_logins, &state.refused_logins]
+            let [pulls, allowed_logins, refused_logins, cached] =
+                [&state.pulls, &state.allowed_logins, &state.refused_logins, &state.cached]
                     .map(|times| times.clone().into_iter().collect());
             let tags = state.tags.iter().map(|(key, image)| (key.clone(), image.clone())).collect();
             Stored {
@@ -286,6 +309,7 @@ impl Memory {
                 tags,
                 allowed_logins,
                 refused_logins,
+                cached,
             }
         };
         let (disk, path) = (self.runtime.disk.clone(), self.file.clone());

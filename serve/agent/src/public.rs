@@ -7,12 +7,14 @@ use dockless_oci::manifest::ParsedManifest;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{Registry, SourceError};
 use dockless_rest::agents::Publicity;
+use dockless_runtime::Clock;
 
 use crate::memory::Memory;
 use crate::{Asker, Registries, copies};
 
 /// What an agent has seen its registries show without a login.
 pub struct PublicContent {
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) memory: Arc<Memory>,
     pub(crate) registries: Arc<dyn Registries>,
 }
@@ -54,7 +56,13 @@ impl PublicContent {
         let (public, since_ms) = known.clone().filter(is_public).unzip();
         let is_private = self.memory.was_refused(copy, &whole_repository());
         let consent = login.and_then(|login| self.memory.consent(copy, login));
-        Publicity { public, since_ms: since_ms.unwrap_or(0), is_private, tagged: known, in_engine, consent }
+        let image = known.as_ref().map(|(digest, _)| digest).or(in_engine.as_ref());
+        let cached_ms = image.and_then(|image| {
+            let wholes = copies::with_ancestors(registry, copy, image);
+            wholes.filter_map(|whole| self.memory.cached_ms(copy, &whole)).min()
+        });
+        let since_ms = since_ms.unwrap_or(0);
+        Publicity { public, since_ms, is_private, tagged: known, in_engine, consent, cached_ms }
     }
 
     /// Remembers and returns the public content of a tag or digest in the answers of agents.
@@ -93,6 +101,7 @@ impl PublicContent {
 
     /// Asks the registry about an image that an engine of this machine has got without the agent.
     pub async fn learn(&self, copy: &RepositoryName, name: &Reference, digest: Digest) {
+        self.memory.note_cached(copy, &digest, self.clock.unix_ms());
         let is_known = match name {
             Reference::Tag(tag) => self.memory.tag(copy, tag).is_some(),
             Reference::Digest(_) => self.memory.was_public(copy, &digest),

@@ -85,6 +85,7 @@ impl Agent {
                 Verdict::Stale(digest) => return self.serve_in_outage(call, endpoint, copy, &digest).await,
             }
         }
+        let pulled_ms = self.time_of_pull(copy, hash);
         let served = copies::serve(call, endpoint, copy).await;
         if let (Err(error), Some(tag)) = (&served, &tag) {
             if error.status == StatusCode::NOT_FOUND {
@@ -100,6 +101,7 @@ impl Agent {
         }
         let response = served?;
         if let Some(digest) = copies::digest_in(response.headers()) {
+            self.memory.note_cached(copy, &digest, pulled_ms);
             if is_public {
                 self.memory.note_public(copy, &digest);
             }
@@ -259,7 +261,7 @@ impl Agent {
         let Some((digest, since_ms)) = confirmed.or(in_engine) else { return Fallback::None };
         match login {
             None if is_for_mirror(call) => Fallback::NeedsLogin,
-            Some(login) if self.adopt_consent(copy, login, &answers) => {
+            Some(login) if self.adopt_consent(copy, login, &digest, &answers) => {
                 if let Reference::Tag(tag) = &reference {
                     self.memory.note_tag(copy, tag, (digest.clone(), since_ms));
                 }
