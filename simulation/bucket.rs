@@ -14,6 +14,9 @@ use crate::plan::BucketFault;
 
 const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 1, 1)), 9000);
 
+/// Without this key, members with a bucket could have no accounts.
+pub(crate) const METADATA_KEY_FILE: &str = "/metadata.key";
+
 pub(crate) struct Bucket {
     state: Arc<Mutex<State>>,
     wires: Wires,
@@ -37,7 +40,8 @@ impl Bucket {
     /// The lines in the configuration of a member.
     pub(crate) fn configuration() -> String {
         format!(
-            "storage.driver = 's3'\nstorage.s3 = {{ endpoint = 'http://{ADDRESS}', \
+            "storage.driver = 's3'\nstorage.metadata_key_file = '{METADATA_KEY_FILE}'\n\
+             storage.s3 = {{ endpoint = 'http://{ADDRESS}', \
              bucket = 'images', shared_prefix = 'cluster', access_key_id = 'key', secret_access_key = 'secret' }}\n"
         )
     }

@@ -24,6 +24,7 @@ use http_body_util::{BodyExt as _, Full};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::bucket::METADATA_KEY_FILE;
 use crate::network::{Interface, Wires};
 use crate::process::{MachineClock, Process};
 use crate::{Checked, links};
@@ -74,12 +75,21 @@ struct Node {
     ledger: Shared<oneshot::Receiver<Arc<dyn Ledger>>>,
 }
 
+/// The operator keeps this file elsewhere too, so a new disk has it.
+fn with_metadata_key(disk: Arc<SimDisk>) -> Arc<SimDisk> {
+    let file = Path::new(METADATA_KEY_FILE);
+    if disk.stat(file).is_err() {
+        write_file_durable(&*disk, file, &[b'k'; 32], false).unwrap();
+    }
+    disk
+}
+
 impl Host {
     pub(crate) fn new(world: &Runtime, wires: &Wires, number: u8, seed: u64) -> Self {
         Self {
             interface: Interface { wires: wires.clone(), address: IpAddr::from([10, 0, 0, number]) },
             configuration: RefCell::default(),
-            disk: SimDisk::new().into(),
+            disk: with_metadata_key(SimDisk::new()).into(),
             requests: RefCell::default(),
             world: world.clone(),
             clock: Arc::new(MachineClock { right: world.clock.clone(), ahead_ms: 0.into() }),
@@ -225,7 +235,7 @@ impl Host {
 
     pub(crate) fn replace_disk(&self, disk: Arc<SimDisk>) {
         self.kill();
-        *self.disk.borrow_mut() = disk;
+        *self.disk.borrow_mut() = with_metadata_key(disk);
     }
 
     /// Kills the node, and removes the file of a blob.

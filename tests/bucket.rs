@@ -16,6 +16,7 @@ use dockless_testkit::{Client, Image, ImageBuilder, Machine};
 
 use self::service::Bucket;
 
+const KEY_FILE: &str = "DOCKLESS_STORAGE_METADATA_KEY_FILE";
 const SHARED: (&str, &str) = ("S3_SHARED_PREFIX", "all");
 const SAVED_OFTEN: (&str, &str) = ("SAVE_METADATA_EVERY", "1s");
 
@@ -23,6 +24,13 @@ fn machine(bucket: &Bucket, settings: &[(&str, &str)]) -> Machine {
     let mut machine = Machine::new(Kind::Cluster);
     machine.options.environment = bucket.settings(settings);
     machine
+}
+
+/// Gives a machine the key for its snapshots. The file is on the returned machine, so that it outlasts a lost disk.
+fn give_key(machine: &mut Machine) -> Machine {
+    let files = Machine::new(Kind::Cluster);
+    machine.set(KEY_FILE, &files.write("key", &"0123456789abcdef".repeat(4)));
+    files
 }
 
 /// An image whose layer is not served from memory.

@@ -6,7 +6,7 @@ use dockless_testkit::machine::{Kind, form};
 use dockless_testkit::wait::until;
 
 use super::service::Bucket;
-use super::{SHARED, image, machine, recover};
+use super::{SHARED, give_key, image, machine, recover};
 
 /// Waits for the snapshot that follows a start. The next one is five minutes away.
 async fn first_snapshots(bucket: &Bucket) -> Vec<String> {
@@ -21,8 +21,8 @@ async fn expect_unknown(node: &Machine, reference: &str) {
 #[tokio::test]
 async fn pushes_tags_and_deletions_survive_the_loss_of_the_disk() {
     let (bucket, [first, second, deleted]) = (Bucket::start(), [1, 2, 3].map(image));
-    let (mut node, files) = (machine(&bucket, &[]), Machine::new(Kind::Cluster));
-    node.set("DOCKLESS_STORAGE_METADATA_KEY_FILE", &files.write("key", &"0123456789abcdef".repeat(4)));
+    let mut node = machine(&bucket, &[]);
+    let _key = give_key(&mut node);
     node.start();
     node.push("latest", &first).await;
     let snapshots = first_snapshots(&bucket).await;
@@ -58,7 +58,9 @@ async fn pushes_tags_and_deletions_survive_the_loss_of_the_disk() {
 #[tokio::test]
 async fn accounts_survive_from_before_the_first_push_and_from_after_it() {
     let bucket = Bucket::start();
-    let mut node = machine(&bucket, &[]).with(&[("DOCKLESS_ACCESS_ACCOUNTS", "true")]).started();
+    let mut node = machine(&bucket, &[]).with(&[("DOCKLESS_ACCESS_ACCOUNTS", "true")]);
+    let _key = give_key(&mut node);
+    node.start();
     let of_alice = node.add_user("alice");
     node.client().with_login("alice", &of_alice).push_image("alice/app", Some("1"), &image(1)).await;
     first_snapshots(&bucket).await;

@@ -111,6 +111,12 @@ impl Settings {
         Ok(buckets)
     }
 
+    /// Whether what the node saves into a bucket is encrypted.
+    #[must_use]
+    pub fn has_metadata_key(&self) -> bool {
+        self.storage.metadata_key_file.is_some()
+    }
+
     /// The key for the snapshots in the bucket.
     ///
     /// # Errors

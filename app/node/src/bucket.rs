@@ -2,12 +2,14 @@
 //! prefix.
 
 mod change_log;
+pub(crate) mod secrets;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_cluster::Cluster;
+use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_meta::Ledger;
 use dockless_registry::Access;
@@ -67,12 +69,24 @@ const UNSAVED: ProblemKind = ProblemKind::warning(
     "let the key read, write, delete and list below `metadata/` of the prefix",
 );
 
+/// Only other members can have stored them.
+const WITHOUT_KEY: ProblemKind = ProblemKind::warning(
+    "snapshots",
+    "secrets are not saved into the bucket, because no key encrypts them",
+    "a restore from the bucket lacks them, and this node will refuse its next start",
+    secrets::REMEDY,
+);
+
 const UNSWEPT: ProblemKind = ProblemKind::warning(
     "gc",
     "the sweep of the shared bucket failed",
     "what interrupted work has left stays there",
     "let the key list and delete; the sweep resumes by itself",
 );
+
+fn saves_metadata(settings: &Settings) -> bool {
+    settings.storage.driver != Default::default() && settings.storage.save_metadata_every.0.is_some()
+}
 
 /// What the snapshots need besides the ledger.
 struct Snapshots {
@@ -91,7 +105,7 @@ impl Snapshots {
         let record =
             runtime.blocking("read the protection", move || LastProtection::read(&*disk, &keys)).await;
         let record = record.map_err(|lost| lost.to_string())?.map_err(|failure| failure.message)?;
-        let rows = restore::snapshot_rows(record.for_snapshot(self.access.required()));
+        let rows = restore::snapshot_rows(record.for_snapshot(self.access.required()), self.key.is_some());
         Ok(SnapshotOptions { key: self.key.clone(), rows, is_awaited: false })
     }
 
@@ -204,6 +218,7 @@ impl Upkeep {
     async fn save(self, snapshots: Arc<Snapshots>, stopping: Option<Shutdown>) {
         let (every, reporter) = (snapshots.every, self.runtime.reporter());
         let (mut pause, mut saved) = (every.min(FIRST_SAVED_AFTER), None::<(u64, SnapshotOptions)>);
+        let key_reporter = self.runtime.reporter();
         let mut is_last = false;
         while !is_last {
             match &stopping {
@@ -216,13 +231,21 @@ impl Upkeep {
             let (ledger, began) = (cluster.ledger(), self.runtime.clock.monotonic());
             let index = *ledger.applied().borrow();
             pause = every;
+            if snapshots.key.is_none()
+                && let Ok(stored) = ledger.view().and_then(|view| secrets::stored(&view))
+            {
+                key_reporter.set(stored.map(|what| WITHOUT_KEY.with(format!("the registry has {what}"))));
+            }
             if bucket.is_shared() && !cluster.delivers() {
                 reporter.set(None);
                 continue;
             }
             let saving = async {
                 let options = snapshots.options(&self.runtime).await?;
-                let known = saved.as_ref().filter(|(_, before)| *before == options).map(|(index, _)| *index);
+                let known = saved
+                    .as_ref()
+                    .filter(|(_, before)| before.rows.added == options.rows.added)
+                    .map(|(index, _)| *index);
                 if known == Some(index) {
                     return Ok((index, options));
                 }

@@ -439,6 +439,7 @@ async fn open_registry(
         Some(changes) => changes.clone(),
         None => cluster.ledger(),
     });
+    let ledger = bucket::secrets::refuse_unencrypted(settings, ledger)?;
     let exposure = protection::Exposure::of(settings, bound);
     let opened = settings::Opened::new(context, ledger.clone(), access, unsaved_key, via, exposure).await?;
     let blobs = Box::pin(blobs::open(runtime, settings, directory, blobs?, cluster.ledger())).await?;

@@ -15,7 +15,7 @@ use dockless_registry::gc::{Cursor, Wait};
 use dockless_registry::{Error, InternalRegistry};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{create_dir_durable, remove_durable, write_file_durable};
-use dockless_store::{BucketFiles, DataDirectory, StoreError};
+use dockless_store::{BucketFiles, DataDirectory, SavedMetadata, StoreError};
 
 use super::bind::Bound;
 use super::{Context, failed, restore, rollout};
@@ -145,11 +145,15 @@ async fn try_to_resume(
         is_in_use.set(true);
         failure.hint("one node at a time can use a bucket in this way: use the other one, or stop it first")
     };
-    if dockless_store::release_unless_saved(runtime, &bucket).await.map_err(refused)? {
+    let saved = dockless_store::release_unless_saved(runtime, &bucket).await.map_err(refused)?;
+    if saved != SavedMetadata::None {
         tracing::debug!("restoring the tags from the bucket, if no other node answers there");
         let key = settings.metadata_key(disk)?;
-        let recovered =
-            restore::from_bucket(runtime, &bucket, key.as_ref(), None, directory, &refused).await?;
+        let reading = match (saved, &key) {
+            (SavedMetadata::Plain, Some(_)) => restore::Reading::OnlyImages,
+            _ => restore::Reading::With(key.as_ref()),
+        };
+        let recovered = restore::restore(runtime, &bucket, reading, None, directory, &refused).await?;
         tracing::info!("the data directory is new; restored the tags from the bucket");
         if recovered.missing_blobs > 0 {
             let first = recovered.missing.first().map(tracing::field::display);

@@ -12,6 +12,7 @@ use dockless_runtime::{BoxFuture, Runtime};
 use dockless_store::{BucketSettings, DataDirectory, MetadataKey, Recovered, StoreError};
 use dockless_swarm::LOGIN_KEY_ROWS;
 
+use super::bucket::secrets;
 use super::failed;
 use super::protection::LastProtection;
 
@@ -21,10 +22,10 @@ const PROTECTION_ROW: &str = dockless_meta::RowKind::Protection.prefix();
 /// More than a swarm has keys.
 const KEY_ROWS_MAX: usize = 500;
 
-/// Whoever reads the bucket must not be able to sign logins, and a restored node must know whether it had any.
-pub(super) fn snapshot_rows(protection: String) -> RowEdits {
+/// Whoever reads the bucket must get no secret, and a restored node must know whether it had logins.
+pub(super) fn snapshot_rows(protection: String, has_key: bool) -> RowEdits {
     RowEdits {
-        left_out: &LOGIN_KEY_ROWS,
+        left_out: Some(secrets::left_out(has_key)),
         added: vec![(PROTECTION_ROW.to_owned(), protection)],
         added_blobs: Vec::new(),
     }
@@ -43,6 +44,32 @@ pub async fn from_bucket(
     to: &DataDirectory,
     refused: &dyn Fn(StoreError) -> Failure,
 ) -> Result<Recovered, Failure> {
+    restore(runtime, bucket, Reading::With(key), until_ms, to, refused).await
+}
+
+/// How a restore reads the bucket.
+#[derive(Clone, Copy)]
+pub(super) enum Reading<'a> {
+    /// With the key that the snapshots have.
+    With(Option<&'a MetadataKey>),
+    /// The node has got its key since the last snapshot. Whoever can write to the bucket may have made that one, so it
+    /// must bring no accounts or settings.
+    OnlyImages,
+}
+
+/// See [`from_bucket`].
+pub(super) async fn restore(
+    runtime: &Runtime,
+    bucket: &BucketSettings,
+    reading: Reading<'_>,
+    until_ms: Option<u64>,
+    to: &DataDirectory,
+    refused: &dyn Fn(StoreError) -> Failure,
+) -> Result<Recovered, Failure> {
+    let key = match reading {
+        Reading::With(key) => key,
+        Reading::OnlyImages => None,
+    };
     let (disk, data) = (&*runtime.disk, to.path());
     let not_written = |error| Failure::failed(format!("cannot write to `{}`: {error}", data.display()));
     // It becomes the ledger last, so that an interrupted recovery can be repeated.
@@ -53,6 +80,15 @@ pub async fn from_bucket(
             let _left_behind = remove_tree(disk, &unfinished);
             refused(error)
         })?;
+    if matches!(reading, Reading::OnlyImages) && !has_only_images(runtime, &unfinished).await? {
+        let _left_behind = remove_tree(disk, &unfinished);
+        let why = "the snapshot in the bucket has accounts or settings and is not encrypted, so anybody who can write \
+                   to the bucket may have made it";
+        return Err(Failure::failed(why).hint(
+            "to use it, run `dockless restore --from-bucket` on a volume without `storage.metadata_key_file`, and then \
+             start once with that volume and the key",
+        ));
+    }
     finish(runtime, &unfinished, &to.keys()).await?;
     mark_uses_unknown(disk, data).map_err(not_written)?;
     remove_tree(disk, &to.ledger()).map_err(not_written)?;
@@ -106,6 +142,14 @@ pub fn is_unused<'a>(runtime: &'a Runtime, directory: &'a Path) -> BoxFuture<'a,
         let ledger = open(runtime, directory).await?;
         let is_empty = ledger.view().and_then(|view| is_empty(&view));
         ledger.stop().await.and(is_empty).map_err(failed("cannot read the ledger"))
+    })
+}
+
+fn has_only_images<'a>(runtime: &'a Runtime, directory: &'a Path) -> BoxFuture<'a, Result<bool, Failure>> {
+    Box::pin(async move {
+        let ledger = open(runtime, directory).await?;
+        let has_more = ledger.view().and_then(|view| has_own_state(&view));
+        ledger.stop().await.and(has_more).map(|has_more| !has_more).map_err(failed("cannot read the ledger"))
     })
 }
 

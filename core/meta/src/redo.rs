@@ -12,10 +12,11 @@ use crate::error::LedgerError;
 use crate::event::Event;
 use crate::ledger::Ledger;
 use crate::shared_blob::SharedChange;
+use crate::snapshot::RowFilter;
 use crate::view::View;
 
-/// The commands that repeat `command`, which has caused `events`. `view` shows a later state. Rows whose keys begin with
-/// one of `left_out` are omitted.
+/// The commands that repeat `command`, which has caused `events`. `view` shows a later state. Rows that are
+/// `left_out` are omitted.
 ///
 /// # Errors
 /// If the tables cannot be read.
@@ -23,7 +24,7 @@ pub fn effects(
     view: &View,
     command: Command,
     events: &[Event],
-    left_out: &[&str],
+    left_out: RowFilter,
 ) -> Result<Vec<Command>, LedgerError> {
     let effect = match command {
         Command::PutManifest(put) => return with_links(view, put),
@@ -48,7 +49,7 @@ pub fn effects(
             Some(Command::LinkBlob { repository, digest, size })
         }
         Command::ChangeAccounts { mut changes } => {
-            changes.retain(|change| !left_out.iter().any(|prefix| change.key.starts_with(prefix)));
+            changes.retain(|change| !left_out(&change.key, change.after.as_deref().unwrap_or_default()));
             changes.iter_mut().for_each(|change| change.before = None);
             (!changes.is_empty()).then_some(Command::ChangeAccounts { changes })
         }

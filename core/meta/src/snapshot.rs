@@ -107,11 +107,14 @@ pub fn write(disk: &Arc<dyn Disk>, directory: &Path, time_ms: u64, view: &View) 
     write_file(disk, directory, time_ms, view, Orphans::Included, &RowEdits::default())
 }
 
+/// Selects rows of the table of accounts by their key and value.
+pub type RowFilter = fn(&str, &str) -> bool;
+
 /// How the rows in a snapshot differ from those of the ledger.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct RowEdits {
-    /// Rows in the table of accounts are left out if their keys begin with one of these prefixes.
-    pub left_out: &'static [&'static str],
+    /// The rows in the table of accounts that are left out.
+    pub left_out: Option<RowFilter>,
     /// Additional rows for the table of accounts, as keys and values.
     pub added: Vec<(String, String)>,
     /// Additional blobs of repositories, which the ledger itself does not list.
@@ -423,7 +426,7 @@ fn write_accounts<W: Write>(
     rows::each(view.tables(), Table::Accounts, &[], None, &mut |row| {
         let key = rows::text(&row.key)?;
         let value = rows::text(&row.value)?;
-        if !edits.left_out.iter().any(|prefix| key.starts_with(prefix)) {
+        if !edits.left_out.is_some_and(|is_left_out| is_left_out(&key, &value)) {
             written = lines.put(&Line::Account(line::Account { key, value }));
         }
         Ok(if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })

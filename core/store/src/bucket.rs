@@ -69,7 +69,7 @@ pub use self::health::BucketFault;
 pub use self::inventory::Inventory;
 pub use self::metadata::SnapshotOptions;
 pub use self::probe::PROBE_LOOK_EVERY;
-pub use self::recovery::{Recovered, recover, release_unless_saved};
+pub use self::recovery::{Recovered, SavedMetadata, recover, release_unless_saved};
 pub use self::settings::{AzureLogin, BucketSettings, S3Encryption, S3Login, Service};
 pub use self::shared::forget_cluster;
 

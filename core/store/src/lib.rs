@@ -23,7 +23,7 @@ pub use blob::{Blob, BlobRead, READ_BYTES_FIRST, READ_BYTES_MAX, Sent};
 pub use blob_store::{BlobStore, Sharing, VerifiedFile};
 pub use bucket::{
     AzureLogin, BucketFault, BucketFiles, BucketSettings, BucketStore, ChangeWriter, Inventory, MetadataKey,
-    PROBE_LOOK_EVERY, Recovered, S3Encryption, S3Login, SavedChange, Service, SnapshotOptions,
+    PROBE_LOOK_EVERY, Recovered, S3Encryption, S3Login, SavedChange, SavedMetadata, Service, SnapshotOptions,
     forget_cluster, recover, release_unless_saved,
 };
 pub use chain::{ChainList, PIECE_BYTES_MAX, PIECE_BYTES_MIN, piece_bytes, piece_length};

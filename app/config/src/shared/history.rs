@@ -141,6 +141,14 @@ impl History {
     }
 }
 
+/// Whether a part of the rows that a change has replaced has a secret. One of several parts cannot be read, and may have.
+#[must_use]
+pub fn has_secret(part: &str) -> bool {
+    let is_secret = |row: &Replaced| rows::has_secret(&row.name, row.before.as_deref().unwrap_or_default());
+    !part.is_empty()
+        && !serde_json::from_str::<Vec<Replaced>>(part).is_ok_and(|all| !all.iter().any(is_secret))
+}
+
 /// The settings without the change `id`. The later changes of other entries stay.
 ///
 /// # Errors

@@ -315,6 +315,23 @@ pub fn decides_effects(name: &str) -> bool {
     .contains(&key)
 }
 
+/// Whether the row with this name belongs to a setting that can have a secret.
+#[must_use]
+pub fn may_have_secret(name: &str) -> bool {
+    name != REVISION && SharedKey::named(split(name).0).is_none_or(|key| !key.secrets.is_empty())
+}
+
+/// Whether a row of the settings has a secret. One that this release cannot read may have any.
+#[must_use]
+pub fn has_secret(name: &str, text: &str) -> bool {
+    if text.is_empty() || !may_have_secret(name) {
+        return false;
+    }
+    let Some((key, row)) = SharedKey::named(split(name).0).zip(Row::decode(text)) else { return true };
+    // The address of a webhook often is its password.
+    key.name == "webhook" || key.secrets.iter().any(|field| row.value.get(*field).is_some())
+}
+
 /// The key of the entry or setting in a row, and a hash of what it says apart from its position.
 pub(super) fn content<'a>(name: &'a str, text: Option<&str>) -> Option<(&'a str, Option<String>)> {
     let hash = |text: &str| {

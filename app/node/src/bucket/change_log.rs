@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_config::Settings;
+use dockless_meta::snapshot::RowFilter;
 use dockless_meta::{Applied, Command, Event, Ledger, LedgerError, View, record, redo};
 use dockless_runtime::{Runtime, async_trait, timeout};
 use dockless_store::{BucketStore, ChangeWriter, SavedChange, SnapshotOptions};
-use dockless_swarm::LOGIN_KEY_ROWS;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::Snapshots;
+use super::{Snapshots, saves_metadata, secrets};
 
 /// How long changes gather that nobody waits for.
 const GATHERED_FOR: Duration = Duration::from_secs(1);
@@ -32,6 +32,7 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct ChangeLog {
     runtime: Runtime,
     ledger: Arc<dyn Ledger>,
+    left_out: RowFilter,
     /// Whether the ledger has had a repository. Until then it claims no prefix, because the node may be about to join a
     /// cluster.
     is_used: AtomicBool,
@@ -63,11 +64,11 @@ fn size(change: &SavedChange) -> usize {
 impl ChangeLog {
     /// Wraps `ledger`, if the node saves its metadata into a bucket.
     pub(crate) fn of(runtime: &Runtime, settings: &Settings, ledger: Arc<dyn Ledger>) -> Option<Arc<Self>> {
-        let has_bucket = settings.storage.driver != Default::default();
-        (has_bucket && settings.storage.save_metadata_every.0.is_some()).then(|| {
+        saves_metadata(settings).then(|| {
             Arc::new(Self {
                 runtime: runtime.clone(),
                 ledger,
+                left_out: secrets::left_out(settings.has_metadata_key()),
                 is_used: AtomicBool::new(false),
                 queue: Mutex::default(),
                 awaited: Arc::default(),
@@ -86,7 +87,7 @@ impl ChangeLog {
     /// Queues a command that has taken effect.
     fn note(&self, index: u64, time_ms: u64, command: Command, events: &[Event]) {
         let effects =
-            self.ledger.view().and_then(|view| redo::effects(&view, command, events, &LOGIN_KEY_ROWS));
+            self.ledger.view().and_then(|view| redo::effects(&view, command, events, self.left_out));
         let change = match effects {
             Ok(effects) if effects.is_empty() => return,
             Ok(effects) if self.is_used() => {

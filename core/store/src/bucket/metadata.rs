@@ -36,7 +36,7 @@ const SUFFIX: &str = ".jsonl.zst";
 pub(super) const ENCRYPTED: &str = ".encrypted";
 
 /// How a snapshot is saved.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct SnapshotOptions {
     /// The key that encrypts the snapshot; `None` saves it unencrypted.
     pub key: Option<MetadataKey>,

@@ -151,7 +151,26 @@ async fn newest_snapshot(
     Ok((saved, listing.batches))
 }
 
-/// Prepares a prefix for a node with a new disk, and returns whether the prefix has a snapshot to [`recover`].
+/// The snapshots of a prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SavedMetadata {
+    /// There is none.
+    None,
+    /// None of them is encrypted.
+    Plain,
+    /// At least one is encrypted.
+    Encrypted,
+}
+
+async fn saved_metadata(bucket: &dyn ObjectStore, prefix: &Path) -> Result<SavedMetadata, StoreError> {
+    Ok(match metadata::list(bucket, prefix).await?.as_slice() {
+        [] => SavedMetadata::None,
+        all if all.iter().any(Saved::is_encrypted) => SavedMetadata::Encrypted,
+        _ => SavedMetadata::Plain,
+    })
+}
+
+/// Prepares a prefix for a node with a new disk, and returns what the prefix has to [`recover`].
 ///
 /// If the prefix has neither a snapshot nor blobs, the marker of a former owner that no longer runs is deleted.
 ///
@@ -160,12 +179,13 @@ async fn newest_snapshot(
 pub fn release_unless_saved<'a>(
     runtime: &'a Runtime,
     settings: &'a BucketSettings,
-) -> BoxFuture<'a, Result<bool, StoreError>> {
+) -> BoxFuture<'a, Result<SavedMetadata, StoreError>> {
     Box::pin(async move {
         let bucket = Connector::new(settings)?.connect(RETRIED_AT_START)?;
         let prefix = Path::from(settings.prefix.as_str());
-        if !metadata::list(&*bucket, &prefix).await.map_err(|error| settings.explain(error))?.is_empty() {
-            return Ok(true);
+        let saved = saved_metadata(&*bucket, &prefix).await.map_err(|error| settings.explain(error))?;
+        if saved != SavedMetadata::None {
+            return Ok(saved);
         }
         let marker = marker_in(&prefix);
         let blobs = Path::from(format!("{prefix}/blobs"));
@@ -175,12 +195,13 @@ pub fn release_unless_saved<'a>(
             let asked = running.ask(&*runtime.clock).await;
             running.end().await;
             asked?;
-            if !metadata::list(&*bucket, &prefix).await?.is_empty() {
-                return Ok(true);
+            let saved = saved_metadata(&*bucket, &prefix).await?;
+            if saved != SavedMetadata::None {
+                return Ok(saved);
             }
             bucket.delete(&marker).await.map_err(failed)?;
         }
-        Ok(false)
+        Ok(SavedMetadata::None)
     })
 }
 
