@@ -8,6 +8,7 @@ mod audience;
 mod comparison;
 mod identity;
 mod ldap;
+mod link;
 mod lockout;
 mod public_key;
 mod reserved;
@@ -26,6 +27,7 @@ use dockless_runtime::{MetricRegistry, Runtime};
 
 pub use self::audience::{Audience, Reader, Visibility};
 pub use self::comparison::{AccessChange, Comparison, Difference, without_secrets};
+pub use self::link::LINK_LIFETIME;
 use crate::accounts::{AccountError, Accounts};
 use crate::caller::{Caller, Principal, TokenGrant};
 use crate::error::{OpenError, Refusal, ScopesTooLong};
@@ -47,9 +49,6 @@ use crate::secret;
 use crate::settings::Settings;
 use crate::throttle::Throttle;
 use crate::token::{KEY_BYTES, Purpose, Signer, TokenKey};
-
-/// How long a pull link (see `Access::issue_link`) is valid. Most files are shared over BitTorrent for a shorter time.
-pub const LINK_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The token that a node without access control issues.
 const OPEN_TOKEN: &str = "anonymous";
@@ -487,30 +486,6 @@ impl Access {
     /// A session for a browser whose user logged in with a password; `None` for other callers.
     pub fn begin_session(&self, caller: &Caller) -> Option<String> {
         self.issue_for(caller, Purpose::Session, SESSION_LIFETIME.as_secs())
-    }
-
-    /// Issues a link: a token in a URL that lets anybody pull from `repository` with the caller's permissions.
-    ///
-    /// Links are for clients that cannot log in. A link is valid for [`LINK_LIFETIME`], unless the user is removed or
-    /// changes the password. Returns `None` for a caller with an access token, because the link would outlive that
-    /// token.
-    pub fn issue_link(&self, caller: &Caller, repository: &RepositoryName) -> Option<String> {
-        let guard = self.guard()?;
-        if caller.has_token() || !caller.may(repository, Action::Pull) {
-            return None;
-        }
-        let lifetime = LINK_LIFETIME.as_secs();
-        let mut claims = guard.new_claims(caller, &self.service, Purpose::Link, lifetime);
-        claims.access = vec![ScopeClaim::from(&Scope::repository(repository.clone(), [Action::Pull]))];
-        guard.signer.sign(&claims)
-    }
-
-    /// The caller for a request that presents a link. This caller may only pull from the link's repository.
-    pub async fn follow_link(&self, link: &str) -> Result<Caller, Refusal> {
-        let Some(guard) = self.guard() else { return Ok(Caller::anonymous()) };
-        let claims = guard.claims(link, &self.service, Purpose::Link)?;
-        let caller = guard.token_caller(claims).await?;
-        if caller.is_expired() { Err(Refusal::Expired) } else { Ok(caller) }
     }
 
     /// Issues a refresh token or a session. `None` for anonymous callers, callers with an access token, and workloads.

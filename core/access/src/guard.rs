@@ -355,6 +355,7 @@ impl Guard {
             access: Vec::new(),
             password: caller.origin.proof.as_ref().map(|proof| self.signer.fingerprint(proof.as_bytes())),
             via: caller.login_token().map(str::to_owned),
+            content: None,
         }
     }
 

@@ -8,7 +8,7 @@
 
 mod agent;
 
-use dockless_oci::hex;
+use dockless_oci::{Digest, hex};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -76,6 +76,9 @@ pub(super) struct Claims {
     /// If the caller logged in with a personal token or the token of a robot account, the id of that token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) via: Option<String>,
+    /// The one image or blob that a link opens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) content: Option<Digest>,
 }
 
 /// The purpose of a token. A token is only accepted for its own purpose.
@@ -230,6 +233,7 @@ mod tests {
             access: vec![ScopeClaim::from(&scope)],
             password: None,
             via: None,
+            content: None,
         }
     }
 

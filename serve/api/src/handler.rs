@@ -218,7 +218,7 @@ impl Handler {
         }
         let routed = if connection.debug { self.route_debug_request(&mut parts) } else { Ok(()) };
         let prefix = self.strip_prefix(&mut parts);
-        ollama::move_token_to_header(&mut parts);
+        ollama::move_token_to_header(&self.access, &mut parts);
         let origin = self.proxies.origin(connection, &parts.uri, &parts.headers);
         let mut record = self.record(&parts, connection, &origin);
         let clock = &self.runtime.clock;

@@ -1,8 +1,8 @@
 //! BitTorrent: torrent files of layers and images, a tracker for their clients, and the content itself over HTTP, so that
 //! this node is the first that has everything.
 //!
-//! Clients of BitTorrent cannot log in. The addresses in a torrent file have a link instead, which lets anybody pull from
-//! one repository as the user may who got the file.
+//! Clients of BitTorrent cannot log in. The addresses in a torrent file have a link instead, which opens the image or
+//! layer of that torrent, for as long as the user who got the file may pull it.
 
 mod layout;
 mod make;
@@ -89,12 +89,15 @@ fn digest_of(hex: &str) -> Option<Digest> {
     Digest::parse(&format!("sha256:{hex}")).ok()
 }
 
-/// The caller of a request, by the link in its address.
-pub fn caller<'a>(access: &'a Access, request: &'a Request) -> BoxFuture<'a, Result<Caller, ApiError>> {
+/// The caller of a request, by the link in its address, and the content that the link opens.
+pub fn caller<'a>(
+    access: &'a Access,
+    request: &'a Request,
+) -> BoxFuture<'a, Result<(Caller, Option<Digest>), ApiError>> {
     Box::pin(async move {
         let caller = match &request.link {
             Some((link, _)) => access.follow_link(link).await,
-            None => access.authenticate(Credentials::None).await,
+            None => access.authenticate(Credentials::None).await.map(|caller| (caller, None)),
         };
         caller.map_err(|refusal| {
             if let Some(error) = dockless_common::auth::token::postponed(&refusal) {
@@ -106,11 +109,12 @@ pub fn caller<'a>(access: &'a Access, request: &'a Request) -> BoxFuture<'a, Res
     })
 }
 
-/// Answers a client. `query` is not decoded, as it has binary values.
+/// Answers a client. `opened` is the content from [`caller`]. `query` is not decoded, as it has binary values.
 pub fn answer<'a>(
     legacy: &'a Legacy,
     call: &'a mut Call<'_>,
     request: Request,
+    opened: Option<Digest>,
     query: &'a str,
 ) -> BoxFuture<'a, Answer> {
     Box::pin(async move {
@@ -119,10 +123,18 @@ pub fn answer<'a>(
         }
         let private = match &request.link {
             Some((_, repository)) => {
-                if !call.caller.may(repository, Action::Pull) {
+                let is_other_content = match &request.action {
+                    Wanted::Blob(digest) | Wanted::File(digest, _) => {
+                        opened.as_ref().is_some_and(|opened| opened != digest)
+                    }
+                    Wanted::Announce | Wanted::Scrape => false,
+                };
+                if is_other_content || !call.caller.may(repository, Action::Pull) {
                     return refused(&request.action, "the link in this address does not allow this");
                 }
-                is_private(call.access, repository).await.then(|| repository.to_string())
+                // The clients of another torrent would hand out its content.
+                let content = opened.as_ref().map_or("", Digest::as_str);
+                is_private(call.access, repository).await.then(|| format!("{repository}@{content}"))
             }
             None if call.access.required() => {
                 return refused(&request.action, "use the address in the torrent file");

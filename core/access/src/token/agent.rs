@@ -87,6 +87,7 @@ mod tests {
             access: scopes.iter().map(ScopeClaim::from).collect(),
             password: None,
             via: None,
+            content: None,
         };
         let key = TokenKey::of_seed(&[1; 32]).unwrap();
         let token = sign(&[1; 32], &claims).unwrap();

@@ -78,11 +78,11 @@ impl Handler {
     ) -> Answer {
         let Incoming { parts, body, origin, record, .. } = request;
         record.route = "torrent";
-        let caller = legacy::torrent_caller(&self.access, &torrent).await?;
+        let (caller, opened) = legacy::torrent_caller(&self.access, &torrent).await?;
         record.identify(&caller);
         let mut call = self.call(Query::default(), parts, caller, origin, body);
         let query = parts.uri.query().unwrap_or_default();
-        legacy::answer_torrent(&self.legacy, &mut call, torrent, query).await
+        legacy::answer_torrent(&self.legacy, &mut call, torrent, opened, query).await
     }
 
     /// Answers the older object service, whose files are objects of the bucket `oss`.

@@ -12,13 +12,13 @@ use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, ErrorCode};
-use dockless_registry::access::{Caller, PublicKey};
+use dockless_registry::access::{Access, Caller, PublicKey};
 use http::request::Parts;
 use http::{HeaderName, Method, Response, StatusCode, header};
 
 use super::Handler;
 
-/// The query of a download's URL, followed by the registry token. The log redacts it.
+/// The query of a download's URL, followed by a link to its blob. The log redacts it.
 const TOKEN_QUERY: &str = "token=";
 
 /// How far the time in a signed URL may be from ours, in seconds. For so long, an overheard signature can be used again.
@@ -37,14 +37,23 @@ fn is_registry_token(token: &str) -> bool {
     token.contains('.') && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// Treats the token in the URL of a download as if it were in the header.
-pub(super) fn move_token_to_header(parts: &mut Parts) {
-    if let Some(token) = parts.uri.query().and_then(|query| query.strip_prefix(TOKEN_QUERY))
-        && parts.method == Method::GET
-        && is_registry_token(token)
+/// The blob that a request downloads.
+fn downloaded_blob(parts: &Parts) -> Option<Digest> {
+    match dockless_v2::endpoint(parts.uri.path()) {
+        Ok(Endpoint::Blob { digest, .. }) if parts.method == Method::GET => Digest::parse(&digest).ok(),
+        _ => None,
+    }
+}
+
+/// Lets the link in the URL of a download stand for the header that ollama leaves out.
+pub(super) fn move_token_to_header(access: &Access, parts: &mut Parts) {
+    if let Some(link) = parts.uri.query().and_then(|query| query.strip_prefix(TOKEN_QUERY))
+        && is_registry_token(link)
         && !parts.headers.contains_key(header::AUTHORIZATION)
-        && matches!(dockless_v2::endpoint(parts.uri.path()), Ok(Endpoint::Blob { .. }))
+        && let Some(blob) = downloaded_blob(parts)
     {
+        // It may also be another issuer's token for anonymous callers.
+        let token = access.token_for_link(link, &blob).unwrap_or_else(|| link.to_owned());
         reply::set(&mut parts.headers, header::AUTHORIZATION, &format!("Bearer {token}"));
     }
 }
@@ -81,7 +90,8 @@ impl Handler {
                     text(parts, header::AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "));
                 let query = token
                     .filter(|token| is_registry_token(token))
-                    .map(|token| format!("?{TOKEN_QUERY}{token}"));
+                    .and_then(|token| self.access.link_for_token(token, &downloaded_blob(parts)?))
+                    .map(|link| format!("?{TOKEN_QUERY}{link}"));
                 format!("{}{}", parts.uri.path(), query.unwrap_or_default())
             }
             _ => return,

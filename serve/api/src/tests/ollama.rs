@@ -86,6 +86,12 @@ fn a_key_logs_in_only_with_a_fresh_signature_for_this_node() {
     assert_eq!(node.ask(&download).expect(200).body, "weights");
     node.ask(&format!("GET {path}")).expect(401);
     node.ask(&download.replace(&format!("blobs/{digest}"), "tags/list")).expect(401);
+    // The link opens only this blob, and is no login.
+    let other = Digest::sha256(b"other");
+    node.send(&format!("POST /v2/carol/tiny/blobs/uploads/?digest={other}"), &[ALICE], "other").expect(201);
+    node.ask(&download.replace(digest.as_str(), other.as_str())).expect(401);
+    let link = download.split_once("?token=").unwrap().1;
+    node.ask_as(&format!("Bearer {link}"), "GET /v2/carol/tiny/tags/list").expect(401);
     node.send(&format!("DELETE /api/v1/tokens/{}", made["id"].as_str().unwrap()), &[ALICE], "").expect(200);
     node.ask(&download).expect(401);
 }

@@ -3,7 +3,7 @@
 use dockless_oci::Digest;
 
 use super::appc::push_image;
-use super::fixture::{Answer, Node};
+use super::fixture::{Answer, Node, OCI_MANIFEST, manifest};
 use crate::{Protocols, Settings};
 
 const ALICE: (&str, &str) = ("authorization", "Basic YWxpY2U6c2VjcmV0");
@@ -96,6 +96,34 @@ fn private_content_needs_the_link_of_its_torrent() {
     // The link allows nothing else.
     let link = seed.split('/').nth(2).unwrap();
     node.ask_as(&format!("Bearer {link}"), "GET /v2/secret/app/manifests/1").expect(401);
+}
+
+#[test]
+fn the_link_of_a_torrent_opens_no_other_image_of_its_repository() {
+    let node = Node::guarded();
+    let layers = push_image(&node, "secret/app", "customer");
+    let other = manifest("internal");
+    let image = Digest::sha256(&other);
+    node.send("PUT /v2/secret/app/manifests/internal", &[ALICE, ("content-type", OCI_MANIFEST)], other)
+        .expect(201);
+    let torrent = |subject: &str| node.send(&format!("GET /v2/secret/app/{subject}/torrent"), &[ALICE], "");
+    let [first, second] = [&layers[0], &layers[1]].map(|layer| Digest::sha256(layer));
+    let (of_image, of_layer) = (torrent("manifests/customer"), torrent(&format!("blobs/{first}")));
+    let seed = address(&of_image, "url-list");
+    assert_eq!(
+        node.ask(&format!("GET {seed}image/blobs/sha256/{}", first.hex())).expect(200).body,
+        layers[0]
+    );
+    for torrent in [&of_image, &of_layer] {
+        let root = address(torrent, "announce").replace("/announce", "");
+        node.ask(&format!("GET {root}/images/sha256-{}/image/index.json", image.hex())).expect(403);
+        node.ask(&format!("GET {root}/blobs/sha256-{}", second.hex())).expect(403);
+        let link = root.split('/').nth(2).unwrap();
+        node.ask(&format!("GET /v2/secret/app/blobs/{second}?token={link}")).expect(401);
+    }
+    // Nor does it lead to the clients of another torrent.
+    announce(&node, &address(&of_layer, "announce"), 'a');
+    assert!(announce(&node, &address(&of_image, "announce"), 'b').contains("10:incompletei1e"));
 }
 
 #[test]

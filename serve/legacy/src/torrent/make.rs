@@ -61,14 +61,6 @@ pub fn answer<'a>(
         }
         let repository = subject.repository();
         call.require(repository, Action::Pull)?;
-        let link = if call.access.required() {
-            let link = call.access.issue_link(&call.caller, repository);
-            link.ok_or_else(|| {
-                malformed("a torrent file needs a login with user and password, as `curl -u` does it")
-            })?
-        } else {
-            OPEN.to_owned()
-        };
         let context = call.context(repository);
         let (digest, files) = match subject {
             Subject::Blob(_, digest) => {
@@ -88,6 +80,14 @@ pub fn answer<'a>(
         if digest.algorithm() != dockless_oci::Algorithm::Sha256 {
             return Err(malformed("torrent files are made only for content with a SHA-256 digest"));
         }
+        let link = if call.access.required() {
+            let link = call.access.issue_link(&call.caller, repository, &digest);
+            link.ok_or_else(|| {
+                malformed("a torrent file needs a login with user and password, as `curl -u` does it")
+            })?
+        } else {
+            OPEN.to_owned()
+        };
         let pieces = hash(legacy, call, &context, &digest, &files).await?;
         let name = format!("sha256-{}", digest.hex());
         let (content, seed) = match subject {

@@ -23,7 +23,7 @@ const PEERS_MAX: usize = 100_000;
 pub struct Group {
     /// The torrent.
     pub info_hash: InfoHash,
-    /// The private repository of its content.
+    /// The repository and digest of its content, if that is private.
     pub private: Option<String>,
 }
 
