@@ -102,13 +102,34 @@ pub struct BlobUpload {
     pub from: Option<RepositoryName>,
 }
 
-/// The history of a tag, as a registry reports it.
+/// The history of a tag, as a registry reports it. A caller who may not push gets [concealed](TagPast::conceal) digests.
 #[derive(Clone, Debug, Default)]
 pub struct TagPast {
     /// The latest manifests that the tag pointed to before.
     pub earlier: Vec<Digest>,
     /// Set if the tag was deleted.
     pub deletion: Option<Deletion>,
+}
+
+impl TagPast {
+    /// Stands for a digest: a caller who knows the image recognises it, and no other can pull it.
+    #[must_use]
+    pub fn conceal(digest: &Digest) -> Digest {
+        Digest::sha256(format!("concealed {digest}").as_bytes())
+    }
+
+    /// Whether the tag pointed to this manifest before.
+    #[must_use]
+    pub fn had(&self, digest: &Digest) -> bool {
+        self.earlier.contains(digest) || self.earlier.contains(&Self::conceal(digest))
+    }
+
+    /// The deletion of the tag, if it pointed to this manifest then.
+    #[must_use]
+    pub fn deletion_of(self, digest: &Digest) -> Option<Deletion> {
+        self.deletion
+            .filter(|deletion| deletion.digest == *digest || deletion.digest == Self::conceal(digest))
+    }
 }
 
 /// The deletion of a tag.

@@ -70,7 +70,7 @@ operations! {
         [REPOSITORY]
         repositories::NewName => repositories::Renamed;
 
-    /// List the deleted images that the caller could pull, the latest deletion first
+    /// List the deleted images of the repositories to which the caller may push, the latest deletion first
     ListBin() = Get "/bin", List;
         [text("repository", "Only those of this repository"), N, AFTER]
         NoBody => bin::BinPage;
@@ -170,7 +170,7 @@ operations! {
         NoBody => repositories::Usage;
 
     /// List the manifests of a repository that will be deleted, with the reason
-    PlanCollection() = Get "/gc/plan", Repository(Pull);
+    PlanCollection() = Get "/gc/plan", Repository(Push);
         [REPOSITORY, N, AFTER]
         NoBody => storage::Plan;
 

@@ -7,7 +7,6 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::lists::warn_if_partial;
 use dockless_oci::{ErrorCode, Reference, RepositoryName};
-use dockless_registry::access::Action;
 use dockless_registry::{BinScope, Deletions, Error};
 use dockless_rest::bin::{BinPage, DeletedImage, Purged, Restore, Restored};
 use dockless_rest::operations as op;
@@ -34,7 +33,7 @@ pub(super) async fn answer_list(call: &Call<'_>) -> Result<Response<ResponseBody
     Ok(response)
 }
 
-/// Up to `n` of the deleted images that the query selects and the caller could pull.
+/// Up to `n` of the deleted images that the query selects and the caller could restore.
 pub async fn list(call: &Call<'_>, n: usize) -> Result<BinPage, ApiError> {
     let named = call.query.get("repository").filter(|name| !name.is_empty()).map(repository).transpose()?;
     let after = page(&call.query)?.1.map(|text| {
@@ -45,7 +44,7 @@ pub async fn list(call: &Call<'_>, n: usize) -> Result<BinPage, ApiError> {
         })
     });
     let after = after.transpose()?;
-    let is_visible = |name: &RepositoryName| call.caller.is_entitled(name, Action::Pull);
+    let is_visible = |name: &RepositoryName| call.registry.contents().shows_deleted(&call.caller, name);
     let (bin, scope) = (call.registry.bin(), named.map_or(BinScope::All, BinScope::Repository));
     let mut found = bin.list(&scope, &is_visible).await?;
     let position = |image: &dockless_registry::DeletedImage| {

@@ -30,7 +30,19 @@ pub fn history<'a>(
     tag: &'a Tag,
 ) -> BoxFuture<'a, Result<History, ApiError>> {
     Box::pin(async move {
-        let mut images = call.registry.contents().tag_history(repository, tag).await?;
+        let contents = call.registry.contents();
+        let mut images = Vec::new();
+        for image in contents.tag_history(repository, tag).await? {
+            let is_shown = match image.until_ms {
+                None => true,
+                // The tag itself was deleted.
+                Some(_) if images.is_empty() => contents.shows_deleted(&call.caller, repository),
+                Some(_) => contents.shows_image(&call.caller, repository, &image.digest)?,
+            };
+            if is_shown {
+                images.push(image);
+            }
+        }
         let authors = call.registry.authors();
         let latest = images.first_mut().ok_or(Error::ManifestUnknown)?;
         if let (Some(since_ms), Some(_)) = (latest.since_ms, latest.until_ms) {

@@ -90,7 +90,10 @@ pub(super) async fn tags(
             ));
         }
     };
-    let (Page { items, next }, completeness) = listed.with_gap();
+    let (listed, completeness) = listed.with_gap();
+    let newest = (call.query.get("sort") == Some("pushed")).then_some(filter);
+    let Page { items, next } =
+        call.registry.contents().shown_page(&call.caller, &context, newest, listed).await?;
     let tags = if completeness.is_err() && filter.is_empty() {
         Vec::new()
     } else {

@@ -7,6 +7,7 @@ mod appc;
 mod blobs;
 mod browser;
 mod console;
+mod deleted;
 mod docker_v1;
 mod engines;
 mod files;

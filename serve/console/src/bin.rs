@@ -51,7 +51,10 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         h1 { "Bin" @if !repository.is_empty() { " of " (repository) } }
         @for why in &listed.missing { p class="note bad name" { "Deleted images may be missing: " (why) } }
         @if listed.images.is_empty() {
-            p { "It is empty. Deleted images wait here for " (duration(visit.call.registry.bin().grace())) "." }
+            p {
+                "It is empty. Deleted images wait here for " (duration(visit.call.registry.bin().grace()))
+                ", and are shown to those who may push to their repository."
+            }
         } @else {
             table {
                 caption { "Deleted images, the latest first. They go earlier if the disk is short." }

@@ -43,6 +43,9 @@ pub(super) async fn show(
     let current = shown.tag.as_ref().map(|tag| ImageName::tagged(name, tag));
     let kind = shown.current.as_ref().map_or(IMAGE, |details| &details.about.kind);
     let actions = visibility(visit, name, &shown.audience).await?;
+    let has_untagged_page = !call.registry.is_mirrored(name)
+        && shown.manifests + shown.tags > 0
+        && call.registry.contents().shows_deleted(&call.caller, name);
     let content = html! {
         h1 { (name) }
         p class="facts" {
@@ -58,7 +61,7 @@ pub(super) async fn show(
         (answers(current.as_ref().zip(shown.current.as_ref()), shown.pulls, &shown.audience, &actions))
         @if let Some(current) = &current { (pull_commands(visit, current, kind)) }
         (table)
-        @if !call.registry.is_mirrored(name) && shown.manifests + shown.tags > 0 { p { a href={ "/untagged/" (name) } { "Untagged images" } } }
+        @if has_untagged_page { p { a href={ "/untagged/" (name) } { "Untagged images" } } }
         p { a href=(with_query("/retention", &[("repository", name.as_str())])) { "Retention" } }
         @if may_delete(visit, name) {
             p { a class="danger" href=(with_query("/delete", &[("repository", name.as_str())])) { "Delete this repository" } }

@@ -66,19 +66,9 @@ fn repository(query: &Query) -> Result<RepositoryName, ApiError> {
 pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
     let name = repository(&call.query)?;
-    visit.permit(op::PlanCollection::at().with("repository", &name)).await?;
-    let after = call.query.get("after").filter(|after| !after.is_empty());
-    let after = after.map(|text| text.parse().map_err(|error| ApiError::digest(text, error))).transpose()?;
-    let is_elsewhere = call.registry.contents().is_kept_elsewhere(&name).await;
-    let planned = match call.registry.collector().plan(&name, after.as_ref(), MANIFESTS_MAX).await {
-        Err(dockless_registry::Error::NameUnknown) if is_elsewhere => Vec::new(),
-        planned => planned?,
-    };
-    let next = planned.last().filter(|_| planned.len() == MANIFESTS_MAX).map(|last| last.digest.to_string());
-    let looked_at = planned.len() as u64;
-    let expired = Vec::from_iter(planned.iter().flat_map(|planned| planned.expired_tags.clone()));
-    let mut going: Vec<_> = planned.into_iter().filter(|planned| planned.goes_at_ms.is_some()).collect();
-    going.sort_by_key(|planned| planned.goes_at_ms);
+    visit.permit(op::ListTags::at(&name)).await?;
+    let has_plan = visit.permit(op::PlanCollection::at().with("repository", &name)).await.is_ok();
+    let scheduled = if has_plan { Some(Box::pin(scheduled(visit, &name)).await?) } else { None };
     let choice = Choice::read(&call.query)?;
     let old_tags = if may_delete(visit, &name) {
         let preview = match choice.keep() {
@@ -93,6 +83,28 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         h1 { "Retention of " (name) }
         p { a href=(repository_path(&name)) { "The repository" } }
         (rule(call.registry.retention().rule_of(&name).as_ref()))
+        @if let Some(scheduled) = scheduled { (scheduled) }
+        @if let Some(old_tags) = old_tags { (old_tags) }
+    };
+    Ok(respond(StatusCode::OK, page(visit, "Retention", &content)))
+}
+
+/// The section with what garbage collection will delete.
+async fn scheduled(visit: &Visit<'_>, name: &RepositoryName) -> Result<Markup, ApiError> {
+    let call = &visit.call;
+    let after = call.query.get("after").filter(|after| !after.is_empty());
+    let after = after.map(|text| text.parse().map_err(|error| ApiError::digest(text, error))).transpose()?;
+    let is_elsewhere = call.registry.contents().is_kept_elsewhere(name).await;
+    let planned = match call.registry.collector().plan(name, after.as_ref(), MANIFESTS_MAX).await {
+        Err(dockless_registry::Error::NameUnknown) if is_elsewhere => Vec::new(),
+        planned => planned?,
+    };
+    let next = planned.last().filter(|_| planned.len() == MANIFESTS_MAX).map(|last| last.digest.to_string());
+    let looked_at = planned.len() as u64;
+    let expired = Vec::from_iter(planned.iter().flat_map(|planned| planned.expired_tags.clone()));
+    let mut going: Vec<_> = planned.into_iter().filter(|planned| planned.goes_at_ms.is_some()).collect();
+    going.sort_by_key(|planned| planned.goes_at_ms);
+    Ok(html! {
         h2 { "Scheduled deletions" }
         @if is_elsewhere {
             p class="note" role="status" {
@@ -101,7 +113,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             }
         }
         @if !expired.is_empty() {
-            p class="note bad name" { "The next collection deletes " (count(expired.len() as u64, "tag")) ":" (named(&name, &expired)) }
+            p class="note bad name" { "The next collection deletes " (count(expired.len() as u64, "tag")) ":" (named(name, &expired)) }
         }
         @if going.is_empty() && expired.is_empty() && !is_elsewhere {
             p { "Nothing, as things are. " (count(looked_at, "manifest")) @if looked_at == 1 { " stays." } @else { " stay." } }
@@ -111,7 +123,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                 thead { tr {
                     th scope="col" { "After (UTC)" } th scope="col" { "Image" } th scope="col" { "Reason" }
                 } }
-                tbody { @for planned in &going { (row(&name, planned)) } }
+                tbody { @for planned in &going { (row(name, planned)) } }
             }
         }
         @if let Some(next) = next {
@@ -121,9 +133,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                 }
             }
         }
-        @if let Some(old_tags) = old_tags { (old_tags) }
-    };
-    Ok(respond(StatusCode::OK, page(visit, "Retention", &content)))
+    })
 }
 
 /// The rule of the configuration in words.

@@ -65,8 +65,9 @@ pub(super) async fn section(
     let after = call.query.get("after").filter(|after| !after.is_empty());
     let filter = call.query.get("q").unwrap_or_default().trim();
     let contents = call.registry.contents();
-    let (tags, completeness) =
-        contents.newest_tags(&call.context(name), filter, READ_MAX, after).await?.with_gap();
+    let context = call.context(name);
+    let (tags, completeness) = contents.newest_tags(&context, filter, READ_MAX, after).await?.with_gap();
+    let tags = contents.shown_page(&call.caller, &context, Some(filter), tags).await?;
     let gap = list_gap(&completeness);
     let is_whole = after.is_none() && filter.is_empty() && tags.next.is_none();
     let total =

@@ -107,12 +107,26 @@ impl Versions {
             let latest = latest.ok_or_else(no_such_key)?;
             return if latest.record.summary.marker { Err(deleted(place, &latest)) } else { Ok(latest) };
         };
+        if latest.as_ref().is_some_and(|latest| {
+            latest.record.summary.version_id(Versioning::Enabled).as_deref() != Some(version)
+        }) {
+            self.require_earlier_versions(place)?;
+        }
         let found = self.version(place, key, version, latest).await?;
         let found = found.ok_or_else(|| s3_error!(NoSuchVersion, "the object has no such version"))?;
         if found.record.summary.marker {
             return Err(s3_error!(MethodNotAllowed, "this version is a delete marker"));
         }
         Ok(found)
+    }
+
+    /// Earlier versions are what was deleted or replaced. Their ids are no secret: one of them is `null`.
+    fn require_earlier_versions(&self, place: &Place) -> S3Result<()> {
+        if self.store.registry.contents().shows_deleted(&place.caller, &place.repository) {
+            return Ok(());
+        }
+        let who = place.caller.subject();
+        Err(s3_error!(AccessDenied, "{who} may not push in this bucket, which earlier versions need"))
     }
 
     /// A version by its id, also a marker.
@@ -453,6 +467,7 @@ impl Versions {
     ) -> S3Result<S3Response<ListObjectVersionsOutput>> {
         let input = &request.input;
         let place = self.store.place(&caller(request)?, &input.bucket, Action::Pull).await?;
+        self.require_earlier_versions(&place)?;
         let encoding = Encoding::new(input.encoding_type.as_ref())?;
         let limit = limit(input.max_keys)?;
         let key_marker = input.key_marker.as_deref().filter(|marker| !marker.is_empty());

@@ -32,7 +32,8 @@ pub(super) async fn answer(call: &Call<'_>, endpoint: &Endpoint, name: &Reposito
         }
         Endpoint::Tags { .. } => {
             let (n, last) = (call.query.page_size()?, call.query.get("last"));
-            let (page, freshness) = lists::read_tags(call.registry, decrypted.context(), n, last).await?;
+            let (page, freshness) =
+                lists::read_tags(call.registry, &call.caller, decrypted.context(), n, last).await?;
             lists::tag_page(call, name, &page, freshness)
         }
         // Signatures name the encrypted digest.

@@ -6,7 +6,7 @@ use dockless_common::lists::{note_one_of_two, warn_if_stale};
 use dockless_common::reply;
 use dockless_oci::{RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::{Error, Freshness, Page, Registry, RequestContext, SearchTerms};
+use dockless_registry::{Caller, Error, Freshness, Page, Registry, RequestContext, SearchTerms};
 use dockless_runtime::BoxFuture;
 use http::{Response, StatusCode, header};
 use serde::Serialize;
@@ -28,8 +28,9 @@ struct Catalog<'a> {
 pub(super) async fn tags(call: &Call<'_>, repository: &RepositoryName) -> Answer {
     call.require(repository, Action::Pull)?;
     let (n, last, registry) = (call.query.page_size()?, call.query.get("last"), call.registry);
+    let caller = &call.caller;
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
-        Box::pin(async move { read_tags(registry, &context, n, last).await })
+        Box::pin(async move { read_tags(registry, caller, &context, n, last).await })
     };
     let (page, freshness) = meant::read(call, repository, None, read).await?;
     Ok(tag_page(call, repository, &page, freshness))
@@ -38,11 +39,14 @@ pub(super) async fn tags(call: &Call<'_>, repository: &RepositoryName) -> Answer
 /// A page of tags, unless some may be missing.
 pub(super) async fn read_tags(
     registry: &Registry,
+    caller: &Caller,
     context: &RequestContext,
     n: Option<usize>,
     last: Option<&str>,
 ) -> Result<(Page<Tag>, Freshness), Error> {
-    registry.contents().all_tags(context, n, last).await?.complete()
+    let contents = registry.contents();
+    let (page, freshness) = contents.all_tags(context, n, last).await?.complete()?;
+    Ok((contents.shown_page(caller, context, None, page).await?, freshness))
 }
 
 /// The response with a page of tags.

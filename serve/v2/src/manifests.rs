@@ -11,8 +11,8 @@ use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
     Copies, Currency, DELETED_HEADER, Doubt, EXPIRED_HEADER, Error, PUSHED_HEADER, PutDone, PutRequest,
-    RequestContext, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, Superseded, TAGS_PER_PUT_MAX, TagUse,
-    WITH_EARLIER,
+    RequestContext, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, Superseded, TAGS_PER_PUT_MAX, TagPast,
+    TagUse, WITH_EARLIER,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -172,6 +172,8 @@ async fn stored(
         Reference::Tag(tag) if with_earlier => registry.contents().tag_history(repository, tag).await?,
         _ => Vec::new(),
     };
+    let shows_deleted = registry.contents().shows_deleted(&call.caller, repository);
+    let shown = |digest: &Digest| if shows_deleted { digest.clone() } else { TagPast::conceal(digest) };
     let Some((digest, pushed_ms)) = found else {
         let unknown = ApiError::from(Error::ManifestUnknown);
         let asked_ms =
@@ -186,7 +188,8 @@ async fn stored(
             Reference::Digest(_) => None,
         };
         return Err(match deletion {
-            Some(deletion) => {
+            Some(mut deletion) => {
+                deletion.digest = shown(&deletion.digest);
                 unknown.with(header::HeaderName::from_static(DELETED_HEADER), deletion.to_header())
             }
             None => unknown,
@@ -202,7 +205,7 @@ async fn stored(
     response.headers_mut().insert(PUSHED_HEADER, HeaderValue::from(pushed_ms.unwrap_or(0)));
     if with_earlier {
         let earlier: Vec<_> =
-            history.iter().skip(1).take(EARLIER_MAX).map(|one| one.digest.as_str()).collect();
+            history.iter().skip(1).take(EARLIER_MAX).map(|one| shown(&one.digest).to_string()).collect();
         reply::set(
             response.headers_mut(),
             header::HeaderName::from_static(STORED_HEADER),

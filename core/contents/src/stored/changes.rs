@@ -8,6 +8,7 @@ use dockless_local::Error;
 use dockless_meta::{CommandChanges, ImageChange};
 use dockless_runtime::BoxFuture;
 
+use crate::contents::deleted;
 use crate::stored::Stored;
 
 /// The maximum number of items of a page.
@@ -41,7 +42,8 @@ pub struct ChangesPage {
 }
 
 impl Stored {
-    /// The latest changes in repositories that the caller may see, from the commands before number `before`.
+    /// The latest changes in repositories that the caller may see, from the commands before number `before`. Where
+    /// the caller may not push, these are only the pushes of images that a tag still leads to.
     ///
     /// Returns about `n` changes, because the changes of one command are never split between pages.
     ///
@@ -69,7 +71,14 @@ impl Stored {
                         if count >= n {
                             return Ok((commands, next));
                         }
-                        command.changes.retain(|(change, _)| caller.sees(&change.repository));
+                        for (change, origin) in std::mem::take(&mut command.changes) {
+                            let is_shown = caller.sees(&change.repository)
+                                && (deleted::are_shown(&caller, &change.repository)
+                                    || deleted::is_in_force(&view, &change)?);
+                            if is_shown {
+                                command.changes.push((change, origin));
+                            }
+                        }
                         count += command.changes.len();
                         next = Some(command.index);
                         commands.push(command);

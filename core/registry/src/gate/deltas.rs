@@ -47,8 +47,13 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<Vec<Digest>, Error>> {
         Box::pin(async move {
             self.admit_blob(context, digest).await?;
-            let bases = self.registry.deltas().bases(&context.repository, digest, SIMILAR_MAX).await?;
-            self.readable(context, &bases).await
+            let mut shown = Vec::new();
+            for base in self.registry.deltas().bases(&context.repository, digest, SIMILAR_MAX).await? {
+                if self.registry.contents().shows_layer(self.caller, &context.repository, &base)? {
+                    shown.push(base);
+                }
+            }
+            self.readable(context, &shown).await
         })
     }
 

@@ -141,7 +141,7 @@ fn changes_are_listed_to_those_who_may_see_them() {
         (rows.iter().map(row).collect::<Vec<_>>(), answer["next"].as_str().map(str::to_owned))
     };
     let team = ["delete team/app", "push team/app"];
-    assert_eq!(list(BOB, "").0, [&team[..], &["push public/web"]].concat());
+    assert_eq!(list(BOB, "").0, ["push public/web"]);
     assert_eq!(list(ALICE, "").0, [&team[..], &["push secret/plans", "push public/web"]].concat());
     let (first, next) = list(ALICE, "?n=1");
     assert_eq!(first, team[..1]);

@@ -77,6 +77,7 @@ pub(super) async fn tagged(
         );
         return Err(ApiError::new(StatusCode::BAD_REQUEST, ErrorCode::Unsupported, message));
     }
+    let tags = registry.contents().shown_tags(&call.caller, &context.repository, tags)?;
     let mut found = Vec::new();
     let (view, _) = registry.contents().repository(&context.repository).await?.complete()?;
     let known = tags.iter().map(|tag| view.tag(tag)).collect::<Result<Vec<_>, _>>()?;

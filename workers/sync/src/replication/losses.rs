@@ -76,7 +76,7 @@ impl Pass<'_> {
         // What this registry has seen deleted is no loss.
         let is_deleted = verdict != Verdict::Unconfirmed || {
             let past = self.copier.source.repeat(|| self.source.past(&route.from, tag)).await?;
-            past.deletion.is_some_and(|deletion| deletion.digest == record.digest)
+            past.deletion_of(&record.digest).is_some()
         };
         Ok(if is_deleted { Verdict::Delete } else { verdict })
     }

@@ -29,7 +29,7 @@ impl Pass<'_> {
                 current => current?.as_ref() == Some(digest),
             };
             let is_echo = if record.is_some() {
-                is_same || source.repeat(|| self.source.past(original, tag)).await?.earlier.contains(digest)
+                is_same || source.repeat(|| self.source.past(original, tag)).await?.had(digest)
             } else if is_same && originals.len() == 1 {
                 // A user may have pushed one image under both names, but not at one time. Without times, it takes a
                 // second round to tell.
@@ -57,9 +57,10 @@ impl Pass<'_> {
         }
         let mut deleted_ms = record.deleted_ms;
         if deleted_ms.is_none() {
-            let deletion = self.copier.target.repeat(|| self.target.past(&route.to, tag)).await?.deletion;
-            deleted_ms = deletion
-                .filter(|one| one.digest == record.digest && (self.runner.rule.deletes || one.has_retention))
+            let past = self.copier.target.repeat(|| self.target.past(&route.to, tag)).await?;
+            deleted_ms = past
+                .deletion_of(&record.digest)
+                .filter(|one| self.runner.rule.deletes || one.has_retention)
                 .map(|one| one.at_ms);
         }
         // The history of a tag ends when its image is collected.
@@ -112,8 +113,8 @@ impl Pass<'_> {
     ) -> Result<bool, SourceError> {
         let Task { route, tag, .. } = task;
         if self.runner.rule.direction != Direction::Push {
-            let deletion = self.copier.source.repeat(|| self.source.past(&route.from, tag)).await?.deletion;
-            return Ok(deletion.is_some_and(|one| one.digest == record.digest && one.is_guessed));
+            let past = self.copier.source.repeat(|| self.source.past(&route.from, tag)).await?;
+            return Ok(past.deletion_of(&record.digest).is_some_and(|one| one.is_guessed));
         }
         Ok(self.runner.registry.retention().rule_of(&route.from).is_some()
             && (record.is_guessed || self.was_brought_with_guess(task, &record.digest)?))

@@ -431,8 +431,8 @@ impl<'a> Pass<'a> {
         }
         // The target is ahead if it has had this image already, unless the source has gone back from the target's.
         let Copier { source, target, .. } = &self.copier;
-        Ok(target.repeat(|| self.target.past(&route.to, tag)).await?.earlier.contains(plan.digest())
-            && !source.repeat(|| self.source.past(&route.from, tag)).await?.earlier.contains(current))
+        Ok(target.repeat(|| self.target.past(&route.to, tag)).await?.had(plan.digest())
+            && !source.repeat(|| self.source.past(&route.from, tag)).await?.had(current))
     }
 
     /// Deletes a tag at the target if the rule says so, and if it still has the image that was copied.
