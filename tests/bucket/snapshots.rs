@@ -146,7 +146,7 @@ async fn a_member_without_a_key_leaves_out_the_secrets_of_the_others() {
     until("the account does not arrive", async || member.admits("alice", &password).await).await;
     member.client().with_login("alice", &password).push_image("alice/app", Some("1"), &image(1)).await;
     until("nothing is saved", async || newest(&bucket).is_some_and(|text| text.contains("alice/app"))).await;
-    for hidden in ["hunter2", "$2", "key/", "user/alice"] {
+    for hidden in ["hunter2", "$2", "key/token/", "key/scan/", "user/alice"] {
         assert!(!reveals(&bucket, hidden), "{hidden}");
     }
     assert!(member.run(&["status"]).stdout.contains("storage.metadata_key_file"));

@@ -21,7 +21,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use dockless_oci::RepositoryName;
 use dockless_runtime::metric::Family;
 use dockless_runtime::{MetricRegistry, Runtime};
 

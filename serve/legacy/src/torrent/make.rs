@@ -61,6 +61,9 @@ pub fn answer<'a>(
         }
         let repository = subject.repository();
         call.require(repository, Action::Pull)?;
+        if call.caller.has_token() {
+            return Err(needs_password());
+        }
         let context = call.context(repository);
         let (digest, files) = match subject {
             Subject::Blob(_, digest) => {
@@ -82,9 +85,7 @@ pub fn answer<'a>(
         }
         let link = if call.access.required() {
             let link = call.access.issue_link(&call.caller, repository, &digest);
-            link.ok_or_else(|| {
-                malformed("a torrent file needs a login with user and password, as `curl -u` does it")
-            })?
+            link.ok_or_else(needs_password)?
         } else {
             OPEN.to_owned()
         };
@@ -112,6 +113,10 @@ pub fn answer<'a>(
         reply::set(headers, header::CACHE_CONTROL, "no-store");
         Ok(response)
     })
+}
+
+fn needs_password() -> ApiError {
+    malformed("a torrent file needs a login with user and password, as `curl -u` does it")
 }
 
 /// Hashes the pieces of all files, as if they were one.
