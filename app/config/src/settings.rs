@@ -381,8 +381,8 @@ pub struct Storage {
     /// How often a snapshot of tags, manifests, accounts and settings is saved into the bucket, for `dockless restore
     /// --from-bucket`. Each change in between is saved at once. With `never`, the bucket gets neither.
     pub save_metadata_every: PeriodOrNever,
-    /// A file with a random secret of at least 32 characters, which encrypts what is saved. It has password hashes and
-    /// the secrets of the settings. `dockless restore --from-bucket` needs the same file, so keep a copy elsewhere.
+    /// A file with a random secret of at least 32 characters, which encrypts what is saved. Needed for accounts, stored
+    /// secrets and signed files. `dockless restore --from-bucket` needs the same file, so keep a copy elsewhere.
     pub(crate) metadata_key_file: Option<PathBuf>,
     /// Pushes leave this much of the data directory's disk free, caches twice as much, and volumes half of it. Pulls and
     /// deletes always work. If not set: `limits.disk_free_min`, its older name; by default at most a quarter of the disk.

@@ -64,7 +64,7 @@ bucket:
   region: us-east-1
   sharedPrefix: cluster   # another one for each release
   existingSecret: ""      # with the keys `accessKeyId` and `secretAccessKey`. If empty, give a role in `config` or `env`
-  keySecret: ""           # with the key `metadataKey`, which encrypts the snapshots of accounts and settings there
+  keySecret: ""           # with the key `metadataKey`, which encrypts the snapshots there. Needed for accounts
   redirect: false         # send clients to signed addresses of the bucket
 
 # Further settings: the content of a configuration file, without `[cluster]`.

@@ -35,4 +35,7 @@
 {{- if and (not .name) (or .endpoint .existingSecret .keySecret .redirect) }}
 {{- fail "the values below bucket need bucket.name" }}
 {{- end }}
+{{- if and .name $.Values.accounts.enabled (not .keySecret) }}
+{{- fail "accounts in a bucket need bucket.keySecret: a secret whose key metadataKey has the output of `openssl rand -hex 32`" }}
+{{- end }}
 {{- end }}

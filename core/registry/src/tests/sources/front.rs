@@ -54,9 +54,9 @@ fn caller(principal: &Principal) -> Caller {
         actions: Action::ALL.to_vec(),
     };
     match principal {
-        Principal::Anonymous => Caller::anonymous(),
+        Principal::Anonymous | Principal::Remote(None) => Caller::anonymous(),
         Principal::Owner => Caller::administrator(),
-        Principal::User(name) => Caller::with_rules(Some(name), vec![everything]),
+        Principal::User(name) | Principal::Remote(Some(name)) => Caller::with_rules(Some(name), vec![everything]),
     }
 }
 
