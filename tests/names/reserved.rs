@@ -120,3 +120,16 @@ async fn a_name_stays_reserved_at_a_member_that_joins_after_the_removal() {
         pull(&member.client(), "acme/app", "1", &theirs).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_does_not_mean_the_hub_while_its_replicas_are_away() {
+    let (_hub, theirs, upstream) = hub(&["acme/app", "library/base"]).await;
+    let mut storing = member(222, None, &[], &[]);
+    storing.apply_settings(&upstream);
+    storing.client().push_image("acme/app", Some("1"), &ImageBuilder::new(1).build()).await;
+    let cache = member(222, Some(storing.port()), &[("DOCKLESS_SWARM_ROLE", "cache")], &[]);
+    until("the cache mirrors the Hub", async || status(&cache, "docker.io/acme/app").await == 200).await;
+    storing.kill();
+    assert_ne!(status(&cache, "acme/app").await, 200);
+    pull(&cache.client(), "library/base", "1", &theirs).await;
+}

@@ -21,6 +21,9 @@ pub trait Fetch: Send + Sync {
     /// Whether the repository mirrors an upstream registry.
     fn is_mirrored(&self, repository: &RepositoryName) -> bool;
 
+    /// Whether a member would take the name for one of docker.io, if it knew of no push to it.
+    fn may_mean_docker_hub(&self, repository: &RepositoryName) -> bool;
+
     /// The blobs that are being downloaded.
     fn running_downloads(&self) -> Vec<(RepositoryName, Digest)>;
 

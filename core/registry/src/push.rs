@@ -160,6 +160,7 @@ impl Pusher {
             [] => vec![Reference::Digest(digest.clone())],
             tags => tags.iter().cloned().map(Reference::Tag).collect(),
         };
+        Box::pin(self.local.share_pushed_name(&*self.fetcher, repository)).await?;
         let copies = self.secure(repository, digest, names).await?;
         if let Some(observer) = self.observer.get().and_then(Weak::upgrade) {
             observer.on_push(repository, digest, tags, subject).await?;

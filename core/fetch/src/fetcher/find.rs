@@ -9,7 +9,8 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::async_trait;
 
 use super::Fetcher;
-use crate::source::RequestContext;
+use crate::public_name;
+use crate::source::{RequestContext, UpstreamName};
 
 impl Fetcher {
     /// Finds a manifest on this node or at a source, without recording a pull.
@@ -177,6 +178,14 @@ impl Fetch for Fetcher {
 
     fn is_mirrored(&self, repository: &RepositoryName) -> bool {
         self.sources.is_mirrored(repository)
+    }
+
+    fn may_mean_docker_hub(&self, repository: &RepositoryName) -> bool {
+        let name = public_name::named(public_name::DOCKER, &RequestContext::by_owner(repository));
+        name.is_some_and(|UpstreamName { repository, explicit }| {
+            !explicit
+                && (self.sources.is_mirrored(&repository) || !self.other_mirrors(&repository).is_empty())
+        })
     }
 
     fn running_downloads(&self) -> Vec<(RepositoryName, Digest)> {
