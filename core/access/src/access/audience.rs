@@ -57,7 +57,9 @@ impl Access {
     /// Who can pull from a repository, as far as the caller may know.
     pub async fn audience(&self, caller: &Caller, repository: &RepositoryName) -> Audience {
         let Some(guard) = self.guard() else {
-            return Audience { visibility: Visibility::Public, by_configuration: true, readers: None };
+            let is_public = Caller::anonymous().is_entitled(repository, Action::Pull);
+            let visibility = if is_public { Visibility::Public } else { Visibility::Private };
+            return Audience { visibility, by_configuration: is_public, readers: None };
         };
         let directory = guard.accounts.current().await;
         let name = repository.as_str();
