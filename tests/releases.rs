@@ -99,7 +99,7 @@ async fn check_node(mut node: Machine) {
         let objects = start_with_objects(&mut node);
         content.check(&node.client()).await;
         assert_eq!(objects.get(OBJECT_PATH).send().await.expect(200).body, OBJECT);
-        content::check_volume(&node, round).await;
+        content::check_volume(&node, round);
         node.run(&["gc", "--now"]).expect(0);
         node.stop();
         node.run(&["fsck"]).expect(0);

@@ -1,4 +1,5 @@
-//! A deletion by mistake is undone at another member, beside a fault. Then the repository is renamed, and purged.
+//! A deletion by mistake is undone at another member, beside a fault. Then the repository is renamed and purged,
+//! and its name is freed.
 //!
 //! It happens in repositories of its own, which are empty afterwards, so the models of the run need not know them.
 
@@ -76,6 +77,10 @@ impl Run {
                 }
             }
         }
+        self.group
+            .host(restorer)
+            .must("POST", &format!("unreserve?repository={SECOND_NAME}"), json!({}))
+            .await?;
         self.group.host(at).must("POST", "backup/end", json!({})).await?;
         self.heal_faults().await
     }

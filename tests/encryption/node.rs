@@ -155,7 +155,7 @@ async fn nothing_is_pushed_to_a_decrypted_name_or_mounted_from_it() {
 
 #[tokio::test]
 async fn without_logins_only_the_machine_itself_gets_plain_text() {
-    let (node, image) = (Process::start(&with_keys(&[])), image());
+    let (node, image) = (Process::start(&with_keys(&[("DOCKLESS_ACCESS_TRUSTED_NETWORK", "true")])), image());
     add_encrypted(&node, "secret/app:1", &image).await;
     let (client, target) = (node.client(), blob_path("decrypted/secret/app", &image.layers[1]));
     for (name, value) in [("x-forwarded-for", "192.0.2.1"), ("host", "192.0.2.1:5000")] {

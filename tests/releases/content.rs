@@ -106,13 +106,12 @@ pub(super) fn make_volume(node: &Machine) {
 }
 
 /// A new snapshot of the volume must have the blocks of the stored one.
-pub(super) async fn check_volume(node: &Machine, round: usize) {
+pub(super) fn check_volume(node: &Machine, round: usize) {
     let name = format!("read-{round}");
     node.run(&["volume", "snapshot", "data", &name]).expect(0);
     let mut blocks: Vec<Value> = Vec::new();
     for snapshot in ["written", &name] {
-        let target = format!("/v2/volumes/data/manifests/{snapshot}");
-        blocks.push(node.client().get(&target).send().await.expect(200).json()["manifests"].take());
+        blocks.push(node.ok(&format!("inspect volumes/data:{snapshot}"))["manifest"]["manifests"].take());
     }
     assert!(blocks[0].as_array().is_some_and(|pages| !pages.is_empty()), "{blocks:?}");
     assert_eq!(blocks[0], blocks[1]);

@@ -205,7 +205,7 @@ async fn sighup_reloads_the_rules_of_the_file_but_never_opens_the_node() {
     assert!(!can_move(&client, "app", "v1", 2).await);
     reload("[[trust.policy]]\nrepositories = '**'\nkeys = ['absent']", "its rules stay as they were");
     assert!(!can_move(&client, "app", "v1", 3).await);
-    reload(ACCOUNTS, "no longer applies");
+    reload(ACCOUNTS, "the configuration no longer has");
     until("logins are not needed", async || pull(&client, "app", "v1").await == 401).await;
     reload("# nothing", "no setting says so");
     assert_eq!(pull(&client, "app", "v1").await, 401);

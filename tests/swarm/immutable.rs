@@ -86,7 +86,7 @@ async fn a_push_at_a_member_that_is_cut_off_and_lacks_the_rule_is_reported() {
     a.client().push_image("app", Some("v1"), &earlier).await;
     a.kill();
     b.kill();
-    b.start_again(&[]);
+    b.start_again(&[(RULE.0, "[]")]);
     b.client().push_image("app", Some("v1"), &later).await;
     b.kill();
     a.start_again(&[RULE]);

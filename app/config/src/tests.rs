@@ -160,7 +160,7 @@ fn variables_about_neighbours_are_left_out() {
         ("DOCKLESS_ENV_DOCKLESS_LISTEN", "0.0.0.0:5000"),
         ("DOCKLESS_ENV_PATH", ""),
     ];
-    assert_eq!(load("", &injected, "").unwrap(), Settings::default());
+    assert_eq!(load("", &injected, "").unwrap(), load("", &[], "").unwrap());
     // What looks alike but describes nobody is still a mistake.
     for mistake in
         [("DOCKLESS_PORT", "5001"), ("DOCKLESS_NAME", "x"), ("DOCKLESS_ENV_A", "b"), ("DOCKLESS_PORT_X", "1")]
@@ -204,7 +204,7 @@ fn an_empty_variable_lifts_no_restriction() {
     let others = keys::keys().into_iter().filter(|key| key.is_whole()).map(|key| key.variable());
     let others: Vec<_> = others.filter(|name| restrictions.iter().all(|(known, _)| known != name)).collect();
     let others: Vec<_> = others.iter().map(|name| (name.as_str(), "")).collect();
-    assert_eq!(load("", &others, "").unwrap(), Settings::default());
+    assert_eq!(load("", &others, "").unwrap(), load("", &[], "").unwrap());
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn a_restore_leaves_a_newer_tag_and_an_earlier_deletion() {
 }
 
 #[test]
-fn the_bin_keeps_an_image_for_the_grace_period_and_leaves_no_row() {
+fn the_bin_keeps_an_image_for_the_grace_period_and_leaves_only_its_name() {
     on_both(|machine| {
         // The other repository releases the layer earlier.
         let other = machine.push_layers("other", Some("a"), &[b"layer"]);
@@ -215,7 +215,9 @@ fn the_bin_keeps_an_image_for_the_grace_period_and_leaves_no_row() {
         machine.collect(Wait::Full);
         assert!(!machine.keeps_file(b"layer"));
         assert_eq!(machine.restore(None).unwrap_err(), Error::ManifestUnknown);
-        assert_eq!(machine.registry.stored().view().unwrap().accounts("", None, 10).unwrap(), []);
+        let rows = machine.registry.stored().view().unwrap().accounts("", None, 10).unwrap();
+        let keys = Vec::from_iter(rows.iter().map(|(key, _)| key.as_str()));
+        assert_eq!(keys, ["last-removal/app", "last-removal/other"]);
     });
 }
 

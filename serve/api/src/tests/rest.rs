@@ -294,6 +294,10 @@ fn every_described_operation_answers_as_described() {
             if path.starts_with("/bin") {
                 node.send(&format!("DELETE /v2/{repository}/manifests/v1"), &headers, "").expect(202);
             }
+            if path == "/unreserve" {
+                node.send(&format!("DELETE /api/v1/repositories?name={repository}"), &headers, "")
+                    .expect(200);
+            }
             post("users", json!({ "name": "u", "password": "correct horse" }));
             post("organisations", json!({ "name": "o", "owner": "u" }));
             post("organisations/o/members/alice", json!({ "role": "owner" }));
@@ -362,7 +366,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 56);
+    assert_eq!(answered, 57);
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn sources_get_the_caller_and_the_upstream_registry() {
             .map(|context| (context.namespace.as_deref().map(str::to_owned), context.principal.clone()));
         seen.expect("the source was asked")
     };
-    let alice = Principal::User("alice".into());
+    let alice = Principal::Remote(Some("alice".into()));
     let digest = Digest::sha256(&layer());
     let docker = Some("docker.io".to_owned());
     for part in ["manifests/v1", &format!("blobs/{digest}"), "tags/list"] {
@@ -99,7 +99,7 @@ fn sources_get_the_caller_and_the_upstream_registry() {
             (docker.clone(), alice.clone())
         );
     }
-    let open = (docker, Principal::Anonymous);
+    let open = (docker, Principal::Remote(None));
     assert_eq!(context("HEAD /v2/public/app/manifests/v1?ns=docker.io", ""), open);
     assert_eq!(context(&format!("HEAD /v2/public/app/blobs/{digest}?ns=docker.io"), ""), open);
     node.send("GET /v2/public/app/tags/list", &[("host", "registry.lan:5000")], "").expect(200);

@@ -56,7 +56,9 @@ fn caller(principal: &Principal) -> Caller {
     match principal {
         Principal::Anonymous | Principal::Remote(None) => Caller::anonymous(),
         Principal::Owner => Caller::administrator(),
-        Principal::User(name) | Principal::Remote(Some(name)) => Caller::with_rules(Some(name), vec![everything]),
+        Principal::User(name) | Principal::Remote(Some(name)) => {
+            Caller::with_rules(Some(name), vec![everything])
+        }
     }
 }
 
