@@ -6,7 +6,7 @@ use super::sample::push;
 use super::{Machine, block, commands, fill};
 use crate::inside::tool::contains_all;
 
-const SERVE: &str = "dockless serve --listen 127.0.0.1:5000 --listen 192.168.77.3:443";
+const SERVE: &str = "dockless serve --trusted-network --listen 127.0.0.1:5000 --listen 192.168.77.3:443";
 
 /// A machine whose node is `https://registry.example.org`, and whose programs trust its certificate.
 fn registry() -> Machine {

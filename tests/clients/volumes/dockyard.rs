@@ -2,17 +2,22 @@
 
 use std::fs;
 
+use dockless_runtime::disk::RealDisk;
+use dockless_store::DataDirectory;
 use serde_json::{Value, json};
 
 use super::host::Host;
-use crate::inside::tool::Tool;
+use crate::inside::tool::{Tool, contains_all};
 
 #[test]
 fn volumes_are_added_applied_freed_and_removed() {
     let host = Host::start("dockyard = 'DIR/applied'");
+    let over_port = Tool::new("/usr/bin/curl").arg(format!("http://{}/volume", host.process().address()));
+    contains_all(&over_port.ok(), &["DENIED"]);
+    let socket = DataDirectory::find_admin_socket(&RealDisk, &host.process().data());
     let call = |method: &str, path: &str, body: Value| -> Value {
-        let url = format!("http://{}/volume{path}", host.process().address());
-        let curl = Tool::new("/usr/bin/curl").words("--silent --request").arg(method).arg(url);
+        let curl = Tool::new("/usr/bin/curl").words("--silent --unix-socket").arg(&socket);
+        let curl = curl.arg("--request").arg(method).arg(format!("http://localhost/volume{path}"));
         serde_json::from_str(&curl.arg("--data").arg(body.to_string()).ok()).unwrap()
     };
     let refusal = |answer: Value| answer["errors"][0]["message"].as_str().unwrap().to_owned();
