@@ -135,3 +135,15 @@ async fn what_a_mirror_without_logins_has_cached_stays_private_when_it_gets_some
     site.mirror.ok("public add docker.io/**");
     assert!(site.is_public("acme/open").await && !site.is_public("acme/secret").await);
 }
+
+#[tokio::test]
+async fn the_tags_of_a_repository_that_has_become_private_are_not_listed() {
+    let mut site = Site::start("").await;
+    site.mirror.ok("public add docker.io/**");
+    assert!(site.is_public("acme/open").await);
+    site.upstream.ok("public rm acme/open");
+    site.restart(&site.upstream_with(&site.login()));
+    for status in [503, 401] {
+        site.mirror.client().get("/v2/docker.io/acme/open/tags/list").send().await.expect(status);
+    }
+}

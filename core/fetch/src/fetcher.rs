@@ -88,8 +88,8 @@ impl Fetcher {
     ) -> Self {
         let local = downloads.deltas.local.clone();
         let sources = Arc::new(Sources::new(sources, local.runtime.clock.clone(), metrics));
-        let lists = SourceLists::new(local.clone(), sources.clone());
         let visibilities = Arc::new(Visibilities::new(local.clone(), sources.clone()));
+        let lists = SourceLists::new(local.clone(), sources.clone(), visibilities.clone());
         let (successors, manifests, mirrored, blobs, sizes, copies) = Default::default();
         Self {
             local,

@@ -20,6 +20,7 @@ use crate::source::{RequestContext, SourceError, SourceKind};
 use crate::sources::Sources;
 use crate::sources::health::Availability;
 use crate::sources::tracked::TrackedSource;
+use crate::visibility::Visibilities;
 
 /// How long to wait for the list of a source. Slower sources are left out, because the merged list is allowed to be
 /// incomplete.
@@ -50,6 +51,7 @@ struct Collected<T> {
 pub struct SourceLists {
     local: Arc<LocalStorage>,
     sources: Arc<Sources>,
+    visibilities: Arc<Visibilities>,
     /// The latest complete tag lists of mirrored repositories, and when they were read.
     tag_lists: Lru<RequestContext, (Duration, Arc<[Tag]>)>,
     /// The latest referrers of each repository and subject, ordered by digest. Each request replaces its list, unless a
@@ -58,9 +60,14 @@ pub struct SourceLists {
 }
 
 impl SourceLists {
-    pub(crate) fn new(local: Arc<LocalStorage>, sources: Arc<Sources>) -> Self {
+    pub(crate) fn new(
+        local: Arc<LocalStorage>,
+        sources: Arc<Sources>,
+        visibilities: Arc<Visibilities>,
+    ) -> Self {
         let tag_lists = Lru::with_cost(KEPT_LISTS_MAX, KEPT_TAGS_MAX);
-        Self { local, sources, tag_lists, referrer_lists: Lru::with_cost(LISTS_MAX, DESCRIPTORS_MAX) }
+        let referrer_lists = Lru::with_cost(LISTS_MAX, DESCRIPTORS_MAX);
+        Self { local, sources, visibilities, tag_lists, referrer_lists }
     }
 
     /// Like [`SourceLists::available_tags`], but the upstream registry of a mirrored repository must return its whole list.
@@ -68,6 +75,7 @@ impl SourceLists {
         let Some(upstream) = self.sources.upstream_of(&context.repository) else {
             return self.available_tags(context).await;
         };
+        Box::pin(self.visibilities.check_before_list(&context.repository)).await?;
         let listed =
             timeout(&*self.local.runtime.clock, UPSTREAM_LIST_MAX, upstream.source.tags(context)).await;
         let late = |_| Err(SourceError::Unavailable(format!("no list within {UPSTREAM_LIST_MAX:?}")));

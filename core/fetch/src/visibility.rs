@@ -185,6 +185,24 @@ impl Visibilities {
         }
     }
 
+    /// Asks again before a list of the registry is passed on. Fails if the repository has become private, because the
+    /// caller's permission may have rested on the earlier answer.
+    pub(crate) async fn check_before_list(
+        self: &Arc<Self>,
+        repository: &RepositoryName,
+    ) -> Result<(), Error> {
+        if !self.has_login_for(repository) || self.is_public(repository) != Some(true) {
+            return Ok(());
+        }
+        self.ask(repository, self.stored_manifest(repository).map(Reference::Digest)).await;
+        if self.needs_login(repository) {
+            return Err(Error::Unavailable(format!(
+                "{repository} has become private at its upstream: try again"
+            )));
+        }
+        Ok(())
+    }
+
     /// Records what is known about a repository, before `new` is stored in it.
     pub(crate) async fn record_before(
         self: &Arc<Self>,
