@@ -166,7 +166,7 @@ impl LastProtection {
         };
         let variables = Vec::from_iter(missing.iter().map(variable)).join(" ");
         Err(Failure::usage(format!("this data directory was last used with {keys}, which this start lacks")).hint(format!(
-            "give the node's configuration with `--config FILE`; to go on without that protection, start once with {variables}"
+            "give the node's configuration with `--config FILE`; to go on without it, start once with {variables}"
         )))
     }
 

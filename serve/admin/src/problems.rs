@@ -62,8 +62,8 @@ const DELETION: ProblemKind = ProblemKind::warning(
 const SETTINGS: ProblemKind = ProblemKind::warning(
     "settings",
     "the settings of the registry do not all apply",
-    "members may decide differently",
-    "compare `dockless settings show` with `dockless config`",
+    "this node may allow or refuse something else than intended",
+    "do what the message says; `dockless config` shows the settings in force",
 );
 const REPLICATION: ProblemKind = ProblemKind::warning(
     "replication",
