@@ -17,8 +17,8 @@ use dockless_runtime::{Impact, Job, ProblemKind, Runtime, Shutdown, ShutdownTrig
 use dockless_store::{BucketFault, BucketStore, MetadataKey, PROBE_LOOK_EVERY, SnapshotOptions};
 
 pub(crate) use self::change_log::ChangeLog;
+use super::Context;
 use super::protection::LastProtection;
-use super::{Context, restore};
 
 /// How soon a new cluster takes the shared prefix over from the node that created it.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
@@ -105,7 +105,7 @@ impl Snapshots {
         let record =
             runtime.blocking("read the protection", move || LastProtection::read(&*disk, &keys)).await;
         let record = record.map_err(|lost| lost.to_string())?.map_err(|failure| failure.message)?;
-        let rows = restore::snapshot_rows(record.for_snapshot(self.access.required()), self.key.is_some());
+        let rows = secrets::snapshot_rows(record.for_snapshot(self.access.required()), self.key.is_some());
         Ok(SnapshotOptions { key: self.key.clone(), rows, is_awaited: false })
     }
 

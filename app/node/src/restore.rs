@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use dockless_config::failure::Failure;
-use dockless_meta::snapshot::RowEdits;
 use dockless_meta::{AccountChange, Command, Ledger, LedgerError, LocalLedger, View};
 use dockless_registry::access::merge::has_own_state;
 use dockless_registry::gc::uses::mark_uses_unknown;
@@ -12,7 +11,6 @@ use dockless_runtime::{BoxFuture, Runtime};
 use dockless_store::{BucketSettings, DataDirectory, MetadataKey, Recovered, StoreError};
 use dockless_swarm::LOGIN_KEY_ROWS;
 
-use super::bucket::secrets;
 use super::failed;
 use super::protection::LastProtection;
 
@@ -21,15 +19,6 @@ const PROTECTION_ROW: &str = dockless_meta::RowKind::Protection.prefix();
 
 /// More than a swarm has keys.
 const KEY_ROWS_MAX: usize = 500;
-
-/// Whoever reads the bucket must get no secret, and a restored node must know whether it had logins.
-pub(super) fn snapshot_rows(protection: String, has_key: bool) -> RowEdits {
-    RowEdits {
-        left_out: Some(secrets::left_out(has_key)),
-        added: vec![(PROTECTION_ROW.to_owned(), protection)],
-        added_blobs: Vec::new(),
-    }
-}
 
 /// Gives a data directory the ledger of the newest snapshot in a bucket, or of the newest until a time. `refused` explains
 /// the errors of the bucket.

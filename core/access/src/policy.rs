@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::namespace::{Namespace, RuleKind};
 use super::pattern::Pattern;
-use super::public::CacheCheck;
+use super::private_caches::CacheCheck;
 
 /// The maximum number of rules. Each request checks all rules, and a thousand take about ten microseconds.
 pub const RULES_MAX: usize = 1_000;

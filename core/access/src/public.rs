@@ -2,20 +2,10 @@
 //! access.
 
 use std::collections::HashSet;
-use std::sync::Weak;
 
 use crate::namespace::RuleKind;
 use crate::pattern::Pattern;
 use crate::policy::Action;
-
-/// Knows which cached repositories of upstream registries no wildcard may publish.
-pub trait PrivateCaches: Send + Sync {
-    /// Whether a repository has come, or would come, with a login, and its upstream has not shown it without one.
-    fn is_private(&self, repository: &str) -> bool;
-}
-
-/// Weak, because the sources of a registry hold its access control.
-pub(crate) type CacheCheck = Weak<dyn PrivateCaches>;
 
 /// The repositories that everybody may list and pull.
 #[derive(Debug, Default)]

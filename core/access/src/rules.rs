@@ -8,7 +8,7 @@ use crate::error::OpenError;
 use crate::ldap::Ldap;
 use crate::openid::IdentityProvider;
 use crate::policy::{Action, Policy, Rule};
-use crate::public::PrivateCaches;
+use crate::private_caches::PrivateCaches;
 use crate::rows::groups::GroupRules;
 use crate::rows::record::User;
 use crate::settings::Settings;

@@ -21,7 +21,7 @@ use crate::stored::Stored;
 
 mod catalog;
 pub(crate) mod check;
-pub(crate) mod deleted;
+mod deleted;
 pub(crate) mod gather;
 pub(crate) mod history;
 pub(crate) mod indexes;

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod changes;
+pub(crate) mod deleted;
 pub(crate) mod name_cache;
 pub(crate) mod settle;
 pub(crate) mod usage;

@@ -12,6 +12,7 @@ pub(crate) mod load;
 mod manifest;
 pub(crate) mod object;
 pub(crate) mod origin;
+mod removals;
 mod restamp;
 mod shared_blob;
 mod tag;
@@ -24,8 +25,8 @@ use crate::bin;
 use crate::command::{Command, JournalEntry, Rejection};
 use crate::event::{Applied, Event};
 use crate::rows::{self, key, meta};
+use crate::scan_marks;
 use crate::tables::{Table, TableError, TableWrite};
-use crate::{reserved_names, scan_marks};
 
 /// The events of a command, or why it was refused.
 type Outcome = Result<Vec<Event>, Rejection>;
@@ -89,7 +90,7 @@ pub fn apply(
         Err(rejection) => return Ok(Err(rejection)),
     };
     change::stamp(tables, time_ms, command, &events)?;
-    reserved_names::note_removals(tables, time_ms, command, &events, earlier_push.is_some())?;
+    removals::note_removals(tables, time_ms, command, &events, earlier_push.is_some())?;
 
     // A renewal is an event that sets a tag to the manifest that it already points to. Store renewals only in a swarm,
     // whose members must learn the new stamp.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_config::shared::{history, rows};
-use dockless_meta::snapshot::RowFilter;
+use dockless_meta::snapshot::{RowEdits, RowFilter};
 use dockless_meta::{AccountChange, Applied, Command, Event, Ledger, LedgerError, RowKind, View};
 use dockless_runtime::async_trait;
 use dockless_swarm::LOGIN_KEY_ROWS;
@@ -20,8 +20,17 @@ pub(super) const REMEDY: &str = "create a key with `openssl rand -hex 32 > FILE`
 /// The keys of signed files, without which the encrypted ones are lost.
 const FILE_KEY_ROWS: &str = "key/files/";
 
+/// Whoever reads the bucket must get no secret, and a restored node must know whether it had logins.
+pub(super) fn snapshot_rows(protection: String, has_key: bool) -> RowEdits {
+    RowEdits {
+        left_out: Some(left_out(has_key)),
+        added: vec![(RowKind::Protection.prefix().to_owned(), protection)],
+        added_blobs: Vec::new(),
+    }
+}
+
 /// The rows that stay out of a bucket. Even with a key, a restore must not bring back the keys that sign logins.
-pub(crate) fn left_out(has_key: bool) -> RowFilter {
+pub(super) fn left_out(has_key: bool) -> RowFilter {
     if has_key { |key, _| LOGIN_KEY_ROWS.iter().any(|prefix| key.starts_with(prefix)) } else { has_secret }
 }
 

@@ -8,8 +8,7 @@ use dockless_local::Error;
 use dockless_meta::{CommandChanges, ImageChange};
 use dockless_runtime::BoxFuture;
 
-use crate::contents::deleted;
-use crate::stored::Stored;
+use crate::stored::{Stored, deleted};
 
 /// The maximum number of items of a page.
 const PAGE_MAX: usize = 1_000;
