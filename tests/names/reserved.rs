@@ -108,15 +108,22 @@ async fn a_name_stays_reserved_at_a_member_that_joins_after_the_removal() {
     let [first, second] = swarm_of(221, &[]).await;
     first.apply_settings(&upstream);
     first.client().push_image("acme/app", Some("1"), &ImageBuilder::new(1).build()).await;
-    first.ok("rm acme/app");
+    // A swarm that has just formed answers 503 for a moment.
+    until("the repository is not removed", async || first.run(&["rm", "acme/app"]).code == Some(0)).await;
     let late = member(221, Some(first.port()), &[], &[]);
     late.knows(2).await;
     until("the new member mirrors the Hub", async || status(&late, "docker.io/acme/app").await == 200).await;
     for member in [&first, &second, &late] {
-        assert_eq!(status(member, "acme/app").await, 404);
+        until("the name is not known to be absent", async || {
+            let status = status(member, "acme/app").await;
+            assert_ne!(status, 200);
+            status == 404
+        })
+        .await;
     }
-    second.ok("unreserve acme/app");
+    until("the name is not freed", async || second.run(&["unreserve", "acme/app"]).code == Some(0)).await;
     for member in [&first, &second, &late] {
+        member.answers("/v2/acme/app/manifests/1", 200).await;
         pull(&member.client(), "acme/app", "1", &theirs).await;
     }
 }
