@@ -286,6 +286,8 @@ fn the_compose_file_of_the_guide_makes_a_swarm_of_three() {
             .ok();
         machine.sandbox.write("compose.yaml", &file);
         machine.shell(up).ok();
+    }
+    for machine in &machines {
         machine.await_registry();
         machine.docker("login -u alice --password-stdin 127.0.0.1:5000").input("secret").ok();
     }
