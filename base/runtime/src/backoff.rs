@@ -28,8 +28,13 @@ impl Backoff {
     /// The next delay of the series. It is shortened at random by up to a quarter, so that nodes that failed together
     /// do not retry together.
     pub fn next_delay(&mut self, entropy: &dyn Entropy) -> Duration {
-        let delay = self.delay(self.attempts);
+        let delay = self.delay_with_jitter(self.attempts, entropy);
         self.attempts = self.attempts.saturating_add(1);
+        delay
+    }
+
+    pub(crate) fn delay_with_jitter(&self, earlier: u32, entropy: &dyn Entropy) -> Duration {
+        let delay = self.delay(earlier);
         let mut random = [0];
         entropy.fill(&mut random);
         delay - delay / 1024 * u32::from(random[0])

@@ -24,7 +24,10 @@ pub mod simulation;
 mod single_flight;
 pub mod size;
 pub mod spawn;
+mod state_file;
 pub mod tcp;
+mod text;
+mod worker;
 
 pub use backoff::Backoff;
 pub use budget::{Allocation, CacheEntry, DiskBudget, Evictable, Priority};
@@ -42,6 +45,9 @@ pub use runtime::{Runtime, TaskLost};
 pub use shutdown::{Shutdown, ShutdownTrigger, shutdown};
 pub use single_flight::SingleFlight;
 pub use spawn::Spawn;
+pub use state_file::{FormatError, StateFile};
+pub use text::{NotText, decode_text};
+pub use worker::Worker;
 
 /// The target of the spans that are sent to an OpenTelemetry collector. Nothing else receives them.
 pub const TRACES: &str = "traces";
