@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::policy::{ANONYMOUS, AUTHENTICATED};
-use super::secret_file::{NotText, decode_text};
+use dockless_runtime::{NotText, decode_text};
 
 /// The largest password file: about 12,000 lines of 80 bytes.
 pub(super) const FILE_BYTES_MAX: usize = 1 << 20;

@@ -62,7 +62,7 @@ pub use rows::record::{Grant, Identity, Organisation, Permission, Role, Team, To
 pub use rows::store::{AccountStore, RowChange, RowError, Rows};
 pub use rules::AccessRules;
 pub use scope::{Actions, Resource, SCOPES_MAX, Scope, ScopeError};
-pub use secret_file::{NotText, SecretSource, decode_text, read_secret_file};
+pub use secret_file::{SecretSource, read_secret_file};
 pub use settings::{Settings, TOKEN_LIFETIME_MIN};
 pub use swarm_keys::{is_exposed_key, token_key_row};
 pub use token::{KEY_BYTES, TOKEN_BYTES_MAX, TokenKey};

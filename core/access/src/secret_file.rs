@@ -1,4 +1,4 @@
-//! Reads files with secrets: accepts the encodings that editors write, and reloads a secret when its file is renewed.
+//! Reads files with secrets, and reloads a secret when its file is renewed.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_runtime::disk::read_file;
-use dockless_runtime::{Disk, ProblemKind, Reporter, Runtime};
+use dockless_runtime::{Disk, ProblemKind, Reporter, Runtime, decode_text};
 use parking_lot::Mutex;
 
 /// The maximum size of a file. A bundle of all public certificate authorities has about 200 KiB.
@@ -22,49 +22,6 @@ const UNREADABLE: ProblemKind = ProblemKind::warning(
     "the previous one stays in use until the node restarts",
     "put the secret back into the file",
 );
-
-/// The bytes are neither UTF-8 nor UTF-16 with a byte-order mark.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line} is not UTF-8 text; save it as UTF-8")]
-pub struct NotText {
-    /// The first invalid line, counted from 1. Always 1 for invalid UTF-16.
-    pub line: usize,
-}
-
-/// Decodes a file, removes its byte-order mark, and turns each bare carriage return into a line feed. Windows
-/// PowerShell writes UTF-16, and some spreadsheets for the Mac end lines with CR alone.
-pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
-    let text = decode(bytes)?;
-    let lines = text.split("\r\n").map(|part| part.replace('\r', "\n"));
-    Ok(Vec::from_iter(lines).join("\r\n"))
-}
-
-fn decode(bytes: &[u8]) -> Result<String, NotText> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = rest.as_chunks();
-        let text = String::from_utf16(&pairs.iter().map(|pair| unit(*pair)).collect::<Vec<_>>());
-        match text {
-            Ok(text) if odd.is_empty() => Ok(text),
-            _ => Err(NotText { line: 1 }),
-        }
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => rest,
-        rest => rest,
-    };
-    let valid_bytes = match std::str::from_utf8(text) {
-        Err(error) => error.valid_up_to(),
-        // Refuse NUL bytes, because UTF-16 without a byte-order mark looks like valid UTF-8 with many NUL bytes.
-        Ok(text) => match text.find('\0') {
-            None => return Ok(text.to_owned()),
-            Some(zero) => zero,
-        },
-    };
-    let line = 1 + text[..valid_bytes].iter().filter(|byte| **byte == b'\n').count();
-    Err(NotText { line })
-}
 
 /// Reads a whole file as [`decode_text`] does. Blocks.
 pub fn read_secret_file(disk: &dyn Disk, path: &Path) -> io::Result<String> {

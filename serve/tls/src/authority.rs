@@ -146,7 +146,7 @@ impl Authority {
 /// The text of a small file; `None` if it does not exist.
 pub(super) fn read_text(disk: &dyn Disk, path: &Path) -> Result<Option<String>, TlsError> {
     match read_file(disk, path, PEM_BYTES_MAX) {
-        Ok(bytes) => match dockless_registry::access::decode_text(&bytes) {
+        Ok(bytes) => match dockless_runtime::decode_text(&bytes) {
             Ok(text) => Ok(Some(text)),
             Err(_) => Err(unusable(
                 path,

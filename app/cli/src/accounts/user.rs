@@ -5,10 +5,10 @@ use std::io::{BufRead as _, Read as _};
 use super as accounts;
 use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
-use dockless_registry::access::decode_text;
 use dockless_rest::accounts::{Changed, ChangedUser, NewIdentity, NewUser, Users};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
+use dockless_runtime::decode_text;
 use dockless_runtime::entropy::hex_id;
 use serde_json::json;
 

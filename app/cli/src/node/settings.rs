@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use dockless_config::failure::Failure;
 use dockless_config::shared::{Document, TEXT_BYTES_MAX};
-use dockless_registry::access::decode_text;
 use dockless_rest::operations as op;
 use dockless_rest::operations::{Request, Typed};
 use dockless_rest::settings::{AppliedSettings, EffectKind, NewSettings, SettingsHistory, StoredSettings};
+use dockless_runtime::decode_text;
 use dockless_runtime::disk::{RealDisk, read_file_or_pipe};
 
 use crate::NodeArgs;

@@ -11,7 +11,7 @@ use std::path::Path;
 use dockless_config::failure::Failure;
 use dockless_oci::RepositoryName;
 use dockless_oci::target::Target;
-use dockless_registry::access::decode_text;
+use dockless_runtime::decode_text;
 use dockless_runtime::disk::{RealDisk, read_file};
 
 pub(super) use self::argument::{ImageArgument, explain_unmirrored};

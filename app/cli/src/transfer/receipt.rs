@@ -7,8 +7,8 @@ use dockless_backup::images::Bundle;
 use dockless_config::failure::Failure;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Descriptor, Digest, ImageManifest, RepositoryName};
-use dockless_registry::access::decode_text;
 use dockless_runtime::Disk;
+use dockless_runtime::decode_text;
 use dockless_runtime::disk::{RealDisk, read_file};
 use serde::{Deserialize, Serialize};
 

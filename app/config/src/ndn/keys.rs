@@ -20,7 +20,7 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let unreadable = |error| Failure::usage(format!("cannot read `{}`: {error}", path.display()));
     let bytes = disk::read_file_or_pipe(&RealDisk, path, KEY_BYTES_MAX).map_err(unreadable)?;
-    let Ok(text) = dockless_registry::access::decode_text(&bytes) else { return Ok(bytes) };
+    let Ok(text) = dockless_runtime::decode_text(&bytes) else { return Ok(bytes) };
     let letters: String = text.split_whitespace().collect();
     Ok(BASE64_STANDARD.decode(letters).unwrap_or_else(|_| text.into_bytes()))
 }
