@@ -44,6 +44,7 @@ pub mod units;
 pub mod upstream;
 mod volumes;
 pub mod webhook;
+pub mod yaml;
 
 #[cfg(test)]
 mod tests;

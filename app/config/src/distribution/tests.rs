@@ -239,7 +239,7 @@ fn a_file_that_cannot_be_read_is_refused_with_its_cause() {
         ("version: 0.1\nproxy:\n  password: 'hunter2\n", "line "),
         ("version: 0.1\nauth:\n\thtpasswd: {}", "line 3"),
         (&aliases, "more than"),
-        (&format!("version: 0.1\na: {}{}", "[".repeat(100), "]".repeat(100)), "more than"),
+        (&format!("version: 0.1\na: {}{}", "[".repeat(200), "]".repeat(200)), "more than"),
     ] {
         let error = load(text.as_bytes(), &[]).unwrap_err().to_string();
         assert!(

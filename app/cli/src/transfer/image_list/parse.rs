@@ -1,11 +1,11 @@
 //! Finds the names of images in a text: a plain list, or the `image` keys of Kubernetes manifests and compose files.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
+use dockless_config::yaml::{Cause, Documents, Node, Value, YamlError};
 use dockless_oci::target::{Target, TargetError};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::public_name::{DOCKER, is_docker, is_host};
-use saphyr_parser::{Event, Parser};
 
 use super::ImageList;
 use crate::admin_client::addresses::without_scheme;
@@ -36,8 +36,19 @@ pub(super) enum ListError {
     Variable(usize, String),
     #[error("line {0}: the image `{1}` has no `tag`; use the output of `helm template`")]
     NoTag(usize, String),
-    #[error("line {}: it is neither a list of names nor YAML: {}", .0.marker().line(), .0.info())]
-    Syntax(#[from] saphyr_parser::ScanError),
+    #[error("line {0}: it is neither a list of names nor YAML: {1}")]
+    Syntax(usize, String),
+    #[error(transparent)]
+    Yaml(YamlError),
+}
+
+impl From<YamlError> for ListError {
+    fn from(error: YamlError) -> Self {
+        match error.cause {
+            Cause::Syntax(cause) => Self::Syntax(error.line, cause),
+            _ => Self::Yaml(error),
+        }
+    }
 }
 
 impl Listed {
@@ -127,6 +138,7 @@ fn plain(text: &str) -> Option<Vec<(usize, String)>> {
     let mut names = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
         let words = line
+            // Files that were joined by `cat` have their byte-order marks inside.
             .split(|one: char| one.is_whitespace() || [',', '\u{feff}'].contains(&one))
             .take_while(|word| !word.starts_with('#'));
         for word in words.filter(|word| !["", "-", "*", "---", "image:", "images:"].contains(word)) {
@@ -140,19 +152,8 @@ fn plain(text: &str) -> Option<Vec<(usize, String)>> {
     Some(names)
 }
 
-/// A collection that is being read.
-#[derive(Default)]
-struct Open {
-    is_mapping: bool,
-    /// The key whose value comes next.
-    key: Option<String>,
-    /// For the value of `image`: its keys that have texts.
-    parts: Option<HashMap<String, String>>,
-    /// The previous text in it: the flag before its value, or the name of a variable.
-    previous: String,
-}
-
 /// Names with their lines.
+#[derive(Default)]
 struct FoundNames {
     /// The values of all `image` keys.
     names: Vec<(usize, String)>,
@@ -181,67 +182,54 @@ fn mentions(text: &str, label: &str) -> Vec<Listed> {
 }
 
 fn yaml(text: &str) -> Result<FoundNames, ListError> {
-    let mut mentioned = Vec::new();
-    let (mut open, mut anchors, mut names) =
-        (Vec::<Open>::new(), HashMap::<usize, String>::new(), Vec::new());
-    for event in Parser::new_from_str(text) {
-        let (event, span) = event?;
-        let line = span.start.line();
-        let is_image = open.last().is_some_and(|last| last.key.as_deref() == Some("image"));
-        let text = match event {
-            Event::MappingStart(..) | Event::SequenceStart(..) => {
-                let is_mapping = matches!(event, Event::MappingStart(..));
-                open.push(Open { is_mapping, parts: is_image.then(HashMap::new), ..Open::default() });
-                continue;
-            }
-            Event::MappingEnd | Event::SequenceEnd => {
-                let parts = open.pop().and_then(|closed| closed.parts).unwrap_or_default();
-                names.extend(joined(&parts, line)?.map(|name| (line, name)));
-                String::new()
-            }
-            Event::Scalar(text, _, anchor, _) => {
-                anchors.insert(anchor, text.to_string());
-                text.trim().to_owned()
-            }
-            Event::Alias(anchor) => anchors.get(&anchor).cloned().unwrap_or_default(),
-            _ => continue,
-        };
-        let may_mention = open
-            .iter()
-            .filter_map(|one| one.key.as_deref())
-            .any(|key| MENTIONING_KEYS.contains(&key) || key.ends_with("Image"));
-        let Some(last) = open.last_mut() else { continue };
-        let is_value = !last.is_mapping || last.key.is_some();
-        if is_value && may_mention && !is_image {
-            let label = last.key.as_ref().filter(|key| *key != "value").unwrap_or(&last.previous);
-            mentioned.extend(mentions(&text, label).into_iter().map(|image| (line, image)));
-            last.previous.clone_from(&text);
-        }
-        if !last.is_mapping {
-            continue;
-        }
-        match (last.key.take(), &mut last.parts) {
-            (None, _) => last.key = Some(text),
-            _ if ["", "~", "null"].contains(&text.as_str()) => {}
-            _ if is_image => names.push((line, text)),
-            (Some(key), Some(parts)) => drop(parts.insert(key, text)),
-            (Some(_), None) => {}
-        }
+    let mut found = FoundNames::default();
+    let mut documents = Documents::new(text);
+    while let Some(document) = documents.read()? {
+        found.search(&document, false)?;
     }
-    Ok(FoundNames { names, mentioned })
+    Ok(found)
 }
 
-/// The image of a volume, or one that is written in parts. A schema that describes an `image` has none of these keys.
-fn joined(parts: &HashMap<String, String>, line: usize) -> Result<Option<String>, ListError> {
-    let Some(repository) = parts.get("repository") else { return Ok(parts.get("reference").cloned()) };
-    let part = |key: &str, before: &str, after: &str| {
-        parts.get(key).map_or(String::new(), |text| format!("{before}{text}{after}"))
-    };
-    let version = part("tag", ":", "") + &part("digest", "@", "");
-    if version.is_empty() {
-        return Err(ListError::NoTag(line, repository.clone()));
+impl FoundNames {
+    /// Adds the names below `node`. `may_mention`: whether a key above it is one of those that mention images.
+    fn search(&mut self, node: &Node, may_mention: bool) -> Result<(), ListError> {
+        let children: Vec<_> = match &node.value {
+            Value::Sequence(items) => items.iter().map(|item| (None, item)).collect(),
+            _ => node.entries().iter().map(|(key, value)| (Some(&**key), value)).collect(),
+        };
+        // The flag before its value, or the name of a variable.
+        let mut previous = "";
+        for (key, child) in children {
+            let may_mention = may_mention
+                || key.is_some_and(|key| MENTIONING_KEYS.contains(&key) || key.ends_with("Image"));
+            if key == Some("image") {
+                self.names.extend(image_name(child)?.map(|name| (child.line, name)));
+            } else if may_mention {
+                let label = key.filter(|key| *key != "value").unwrap_or(previous);
+                previous = child.text().unwrap_or_default();
+                self.mentioned.extend(mentions(previous, label).into_iter().map(|image| (child.line, image)));
+            }
+            self.search(child, may_mention)?;
+        }
+        Ok(())
     }
-    Ok(Some(format!("{}{repository}{version}", part("registry", "", "/"))))
+}
+
+/// The name in the value of `image`: a text, the image of a volume, or one that is written in parts. A schema that
+/// describes an `image` has none of these keys.
+fn image_name(image: &Node) -> Result<Option<String>, ListError> {
+    let text = |node: &Node| {
+        node.text().map(str::trim).filter(|text| !["", "~", "null"].contains(text)).map(str::to_owned)
+    };
+    let part = |key| image.get(key).and_then(text);
+    let Some(repository) = part("repository") else { return Ok(part("reference").or(text(image))) };
+    let registry = part("registry").map_or(String::new(), |registry| format!("{registry}/"));
+    let tag = part("tag").map_or(String::new(), |tag| format!(":{tag}"));
+    let digest = part("digest").map_or(String::new(), |digest| format!("@{digest}"));
+    if tag.is_empty() && digest.is_empty() {
+        return Err(ListError::NoTag(image.line, repository));
+    }
+    Ok(Some(format!("{registry}{repository}{tag}{digest}")))
 }
 
 #[cfg(test)]
@@ -266,6 +254,7 @@ mod tests {
             "x: &web nginx\nservices:\n  image:\n    image: *web\n  b: {image: quay.io/a/b:1, ports: [80]}\n",
             "---\n# Source\n---\nspec:\n  containers:\n  - image: nginx\n---\nimage: {registry: quay.io, repository: a/b, tag: 1}\n",
             "properties:\n  image: {type: string}\nimage: nginx\nvolumes:\n- image: {reference: quay.io/a/b:1}\n- image:\n",
+            "image: nginx\nx: &x {registry: quay.io, repository: a/b, tag: 2}\ny: {image: {<<: *x, tag: 1}}\n",
             r#"{"items":[{"image":"nginx"},{"image":"quay.io/a/b:1"}]}"#,
         ] {
             assert_eq!(read(text), "docker.io/library/nginx:latest quay.io/a/b:1", "{text}");
