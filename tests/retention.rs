@@ -2,8 +2,8 @@
 
 use dockless_runtime::Runtime;
 use dockless_testkit::command::on;
-use dockless_testkit::machine::{Kind, form, group_of};
-use dockless_testkit::process::{Options, binary, old_binary};
+use dockless_testkit::machine::{Kind, group_of};
+use dockless_testkit::process::Options;
 use dockless_testkit::wait::{eventually, until};
 use dockless_testkit::{ImageBuilder, Machine, Process, pull};
 use futures_util::future::join_all;
@@ -148,20 +148,6 @@ async fn a_forgotten_member_may_have_used_every_image() {
     })
     .await;
     assert_eq!(tags_after_gc(&first, false).await, json!(["idle", "used"]));
-}
-
-#[tokio::test]
-#[ignore = "long: needs the binary of c11e55f"]
-async fn a_member_of_c11e55f_pauses_retention_by_use() {
-    for group in [Kind::Swarm, Kind::Cluster] {
-        let mut machines = [old_binary(), binary()]
-            .map(|binary| Machine { binary, ..Machine::new(group) }.configured(BY_USE));
-        form(&mut machines).await;
-        let [old, new] = machines;
-        push_tags(&new).await;
-        assert_push_times_replicate(&new, &old).await;
-        assert_eq!(tags_after_gc(&new, true).await, json!(["idle", "used"]), "{group:?}");
-    }
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
-//! Rolling upgrades from an earlier release, by the steps of `docs/upgrade.md`, while clients push, pull and delete.
+//! Rolling upgrades from the previous release, by the steps of `docs/upgrade.md`, while clients push, pull and delete.
 
 mod load;
+mod refusal;
 
 use dockless_testkit::machine::cluster::settle;
 use dockless_testkit::machine::swarm::meet;
@@ -15,11 +16,7 @@ const ACCOUNTS: (&str, &str) = ("DOCKLESS_ACCESS_ACCOUNTS", "true");
 /// A push is then available while any one member is stopped.
 const ACKNOWLEDGE: (&str, &str) = ("DOCKLESS_SWARM_ACKNOWLEDGE", "2");
 
-/// A guest may send the layers of a push to one member, and its manifest to another. If the first one stops in between,
-/// 0.3.0 refuses the manifest only with this setting.
-const REQUIRE_BLOBS: (&str, &str) = ("DOCKLESS_MANIFESTS_REQUIRE_BLOBS", "true");
-
-/// Three members of the earlier release, whose clients find them at the same port after a restart.
+/// Three members of the previous release, whose clients find them at the same port after a restart.
 async fn earlier(kind: Kind, settings: &[(&str, &str)]) -> [Machine; 3] {
     let mut machines = [(); 3].map(|()| {
         let mut machine = Machine { binary: old_binary(), ..Machine::new(kind) }.with(settings);
@@ -41,7 +38,7 @@ fn logins(machines: &[Machine], caches: &[Machine]) -> Vec<Client> {
         .collect()
 }
 
-/// A guest or agent of the earlier release.
+/// A guest or agent of the previous release.
 fn earlier_cache(settings: &[(&str, &str)]) -> Machine {
     let mut cache = Machine { binary: old_binary(), ..Machine::new(Kind::Swarm) }.with(settings);
     cache.options.port = Some(free_port());
@@ -101,7 +98,7 @@ async fn upgrade_with_caches(machines: &mut [Machine], caches: &mut [Machine], c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs the binary of an earlier release"]
+#[ignore = "long: needs the binary of the previous release"]
 async fn an_open_swarm_is_upgraded_under_load() {
     let mut machines = earlier(Kind::Swarm, &[ACKNOWLEDGE]).await;
     let clients = machines.iter().map(Machine::client).collect();
@@ -109,7 +106,7 @@ async fn an_open_swarm_is_upgraded_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs the binary of an earlier release"]
+#[ignore = "long: needs the binary of the previous release"]
 async fn a_swarm_with_shared_accounts_is_upgraded_under_load() {
     let mut machines = earlier(Kind::Swarm, &[ACKNOWLEDGE, ACCOUNTS]).await;
     let clients = logins(&machines, &[]);
@@ -117,7 +114,7 @@ async fn a_swarm_with_shared_accounts_is_upgraded_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs the binary of an earlier release"]
+#[ignore = "long: needs the binary of the previous release"]
 async fn a_cluster_is_upgraded_under_load() {
     let mut machines = earlier(Kind::Cluster, &[ACCOUNTS]).await;
     let clients = logins(&machines, &[]);
@@ -126,9 +123,9 @@ async fn a_cluster_is_upgraded_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs the binary of an earlier release"]
+#[ignore = "long: needs the binary of the previous release"]
 async fn a_swarm_behind_guests_is_upgraded_under_load() {
-    let mut machines = earlier(Kind::Swarm, &[ACKNOWLEDGE, ACCOUNTS, REQUIRE_BLOBS]).await;
+    let mut machines = earlier(Kind::Swarm, &[ACKNOWLEDGE, ACCOUNTS]).await;
     let token = crate::guests::guest_token(&machines[0]);
     let mut guests = [(); 2].map(|()| earlier_cache(&[("DOCKLESS_SWARM_TOKEN", &token)]));
     let clients = logins(&machines, &guests);
@@ -136,7 +133,7 @@ async fn a_swarm_behind_guests_is_upgraded_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs the binary of an earlier release"]
+#[ignore = "long: needs the binary of the previous release"]
 async fn a_cluster_behind_agents_is_upgraded_under_load() {
     let mut machines = earlier(Kind::Cluster, &[ACCOUNTS]).await;
     settle(&machines).await;

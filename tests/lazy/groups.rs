@@ -4,8 +4,7 @@ use std::os::unix::fs::FileExt as _;
 
 use dockless_store::blob_path;
 use dockless_testkit::Machine;
-use dockless_testkit::machine::swarm::{machine, member, swarm_of};
-use dockless_testkit::process::old_binary;
+use dockless_testkit::machine::swarm::{member, swarm_of};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -256,15 +255,4 @@ async fn an_encrypted_image_is_read_lazily_and_leaves_no_plain_text() {
     let keyless = member(65, Some(origin.port()), &[], &[]);
     keyless.knows(2).await;
     run(keyless.process(), "files secret/app:1").expect(1).assert_stderr("has no key");
-}
-
-#[tokio::test]
-#[ignore = "long: needs the binary of c11e55f"]
-async fn a_member_of_c11e55f_sends_the_whole_layer_instead() {
-    let (settings, image) = ([("DOCKLESS_SWARM_COPIES", "1")], image(Packing::Gzip));
-    let old = Machine { binary: old_binary(), ..machine(66, None, &settings) }.started();
-    let new = member(66, Some(old.port()), &settings, &[]);
-    new.knows(1).await;
-    old.client().push_image("app", Some("1"), &image).await;
-    assert_eq!(run(new.process(), "cat app:1 link").expect(0).stdout, "hello\n");
 }

@@ -2,7 +2,6 @@
 
 use dockless_testkit::machine::cluster::settle;
 use dockless_testkit::machine::{Kind, form, free_address};
-use dockless_testkit::process::old_binary;
 use dockless_testkit::wait::until;
 use rustix::process::Signal;
 
@@ -94,19 +93,4 @@ async fn a_swarm_member_leaves_out_an_upstream_that_would_take_its_pushed_images
         assert_eq!(pull(&second.client(), "hub.example/app", "1").await, 200);
         assert_eq!(pull(&second.client(), "other.example/base", "1").await, 200);
     }
-}
-
-#[tokio::test]
-#[ignore = "long: needs the binary of commit c11e55f"]
-async fn settings_are_refused_until_the_last_member_of_c11e55f_is_upgraded() {
-    let mut machines =
-        [Machine { binary: old_binary(), ..Machine::new(Kind::Cluster) }, Machine::new(Kind::Cluster)];
-    form(&mut machines).await;
-    machines.reverse();
-    try_apply(&machines[0], IMMUTABLE).expect(1).assert_stderr(&machines[1].own().id);
-    machines[1].stop();
-    machines[1].binary = binary();
-    machines[1].start();
-    settle(&machines).await;
-    until("the settings are refused", async || try_apply(&machines[0], IMMUTABLE).code == Some(0)).await;
 }

@@ -51,8 +51,8 @@ const USAGE: &str = "usage: cargo xtask <command>
                     faults: many seeds and kills, large swarms; discovery: lookups among many nodes;
                     simulation: many seeds of whole swarms and clusters in one process;
                     planted [NAME]...: the seeds find each fault of simulation/planted/; edits the working tree;
-                    upgrades [COMMIT]...: rolling upgrades under load, from 8c74d0a2 (0.4.0), dc6870ea (0.3.0), 8d2e24e2 (0.2.0),
-                    b0a1575a, 19208d8d or c11e55f;
+                    upgrades [COMMIT]...: rolling upgrades under load from 8c74d0a2 (0.4.0); if named, the refusal of
+                    dc6870ea (0.3.0) and the credentials of c11e55f;
                     docs: rustdoc finds no broken link;
                     volumes: databases on volumes under faults; needs root;
                     clients: real clients with large images and repositories; needs root;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::engines::{self, Series};
-use super::releases::{self, OLDEST, RELEASES};
+use super::releases::{self, RELEASES};
 use super::runner::{self, PRODUCT_TESTS, Runner};
 use super::{Share, packages, target, tools, while_installing_clients};
 use crate::architecture::Architecture;
@@ -13,18 +13,6 @@ use crate::phases::Phases;
 use crate::program::Program;
 use crate::workspace::Workspace;
 use crate::{cross, image, package};
-
-/// The rolling upgrades that work from every earlier release.
-const UPGRADES: &str = "upgraded_under_load";
-
-/// Only the three latest of the earlier releases pass the upgrades with this in their names.
-const SHARED_ACCOUNTS: &str = "with_shared_accounts";
-
-/// Only the two latest pass those with guests and agents.
-const WITH_CACHES: &str = "_behind_";
-
-/// The tests that are about a fault of the latest release.
-const SHORT_NAMES: &str = "names::earlier::";
 
 /// The step of a release that writes its fixture.
 const WRITE_FIXTURE: &str = "releases::write::";
@@ -97,9 +85,9 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
 
 /// High counts of seeds and kills, and large swarms of processes.
 fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
-    let skipped = [LOOKUPS, SEEDS, DENY, ARM64, UPGRADES, OLDEST, SHORT_NAMES, WRITE_FIXTURE]
-        .map(|name| ["--skip", name])
-        .concat();
+    let with_old_binaries = RELEASES.iter().flat_map(|(_, tests)| *tests);
+    let skipped = [LOOKUPS, SEEDS, DENY, ARM64, WRITE_FIXTURE].iter().chain(with_old_binaries);
+    let skipped = Vec::from_iter(skipped.flat_map(|name| ["--skip", name]));
     let filter = [&["--include-ignored"], &skipped[..], tests].concat();
     runner.run_selection(&Workspace::read(root)?.all(), Share::All, false, &filter)
 }
@@ -109,36 +97,23 @@ fn simulation(_: &Path, runner: &mut Runner<'_>, _: &[&str]) -> Result<(), Strin
     runner.run(&["--package=dockless-simulation"], &["--ignored", SEEDS])
 }
 
-/// Mixes today's nodes with those of earlier releases. `DOCKLESS_OLD_BIN` may name the binary of a single one.
+/// The tests with the binaries of earlier releases; by default the previous one. `DOCKLESS_OLD_BIN` may name the binary
+/// of a single one.
 fn upgrades(root: &Path, runner: &mut Runner<'_>, commits: &[&str]) -> Result<(), String> {
-    let commits = if commits.is_empty() { &RELEASES[..1] } else { commits };
-    if let Some(unknown) = commits.iter().find(|commit| !RELEASES.contains(commit)) {
-        return Err(format!("{unknown} is no earlier release; there are {}", RELEASES.join(", ")));
+    let known = RELEASES.map(|(commit, _)| commit);
+    let commits = if commits.is_empty() { &known[..1] } else { commits };
+    if let Some(unknown) = commits.iter().find(|commit| !known.contains(commit)) {
+        return Err(format!("no test needs {unknown}; there are tests for {}", known.join(", ")));
     }
     let is_given = std::env::var_os("DOCKLESS_OLD_BIN").is_some();
     if is_given && commits.len() > 1 {
         return Err("DOCKLESS_OLD_BIN is the binary of one release: name only that, or unset it".to_owned());
     }
-    for commit in commits {
+    for (commit, tests) in RELEASES.into_iter().filter(|(commit, _)| commits.contains(commit)) {
         if !is_given {
             runner.set("DOCKLESS_OLD_BIN", releases::binary(root, &target(root)?, commit)?);
         }
-        let mut filter = vec!["--ignored", UPGRADES];
-        if RELEASES[..4].contains(commit) {
-            filter.push(SHARED_ACCOUNTS);
-        } else {
-            filter.extend(["--skip", SHARED_ACCOUNTS]);
-        }
-        if !RELEASES[..3].contains(commit) {
-            filter.extend(["--skip", WITH_CACHES]);
-        }
-        if *commit == RELEASES[1] {
-            filter.push(SHORT_NAMES);
-        }
-        if *commit == OLDEST {
-            filter.push(OLDEST);
-        }
-        runner.run(&PRODUCT_TESTS, &filter)?;
+        runner.run(&PRODUCT_TESTS, &[&["--ignored"], tests].concat())?;
     }
     Ok(())
 }

@@ -1,15 +1,19 @@
-//! Earlier releases whose nodes work in one swarm or cluster with today's.
+//! The binaries of earlier releases, and the tests that need them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::program::Program;
 
-/// Their commits, the latest first, which is release 0.4.0.
-pub(super) const RELEASES: [&str; 6] = ["8c74d0a2", "dc6870ea", "8d2e24e2", "b0a1575a", "19208d8d", OLDEST];
-
-/// The tests that are about this release alone have it in their names.
-pub(super) const OLDEST: &str = "c11e55f";
+/// Each commit with the filters of its tests.
+pub(super) const RELEASES: [(&str, &[&str]); 3] = [
+    // The previous release, 0.4.0, works beside this one.
+    ("8c74d0a2", &["upgraded_under_load", "with_shared_accounts"]),
+    // The one before it is refused.
+    ("dc6870ea", &["upgrade::refusal::"]),
+    // The credentials that this development build has stored stay valid.
+    ("c11e55f", &["credentials_of_c11e55f"]),
+];
 
 /// The debug binary of a commit in the history of this repository. It is built once, and kept in `target/releases`.
 pub(super) fn binary(root: &Path, target: &Path, commit: &str) -> Result<PathBuf, String> {
