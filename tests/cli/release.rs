@@ -5,6 +5,10 @@ use dockless_testkit::Machine;
 use dockless_testkit::command::run;
 use dockless_testkit::machine::Kind;
 
+fn created_by(node: &Machine, line: &str) {
+    std::fs::write(node.data().join("format"), format!("dockless data directory, format 1\n{line}")).unwrap();
+}
+
 #[test]
 fn version_and_status_show_number_and_commit() {
     let version = run(&["version", "--json"]).expect(0).json();
@@ -20,24 +24,15 @@ fn version_and_status_show_number_and_commit() {
 fn an_upgraded_node_shows_its_steps_for_thirty_days() {
     let mut node = Machine::new(Kind::Swarm).started();
     let steps = |node: &Machine| node.run(&["config"]).expect(0).stdout;
-    let retention = node.write("settings.toml", "[[gc.retention]]\nrepositories = 'a/**'\nkeep_newest = 1");
-    node.run(&["settings", "apply", &retention]).expect(0);
     assert!(!steps(&node).contains("upgrade"));
     node.stop();
-    // The files of 19208d8d.
-    std::fs::write(node.data().join("format"), "dockless data directory, format 1\n").unwrap();
-    std::fs::remove_file(node.data().join("ballast")).unwrap();
-    assert!(steps(&node).contains("A build up to 19208d8d has run this node"));
+    created_by(&node, "created by 0.4.0\n");
+    assert!(steps(&node).contains("Release 0.4.0 has run this node"));
     node.start();
     let shown = steps(&node);
-    let expected = ["up to 19208d8d", "If you send SIGHUP", "If you have a retention rule where"];
-    assert!(expected.iter().all(|text| shown.contains(text)), "{shown}");
-    assert!(
-        ["LDAP", "registry UI", "use volumes", "two teams"].iter().all(|text| !shown.contains(text)),
-        "{shown}"
-    );
-    std::fs::write(node.data().join("upgraded"), concat!("19208d8d 1000 ", env!("CARGO_PKG_VERSION")))
-        .unwrap();
+    assert!(shown.contains("Release 0.4.0") && !shown.contains("opens directly"), "{shown}");
+    assert!(shown.contains("If you push a manifest before") && !shown.contains("LDAP"), "{shown}");
+    std::fs::write(node.data().join("upgraded"), concat!("0.4.0 1000 ", env!("CARGO_PKG_VERSION"))).unwrap();
     assert!(!steps(&node).contains("upgrade"));
 }
 
@@ -45,41 +40,46 @@ fn an_upgraded_node_shows_its_steps_for_thirty_days() {
 fn a_node_of_the_previous_release_learns_of_the_trusted_network() {
     let mut node = Machine::new(Kind::Swarm).started();
     node.stop();
-    std::fs::write(node.data().join("format"), "dockless data directory, format 1\ncreated by 0.4.0\n")
-        .unwrap();
+    created_by(&node, "created by 0.4.0\n");
     let file = node.write("wide.toml", "listen = ['0.0.0.0:5000']");
     let shown = node.run(&["config", "--config", &file]).expect(0).stdout;
-    assert!(shown.contains("up to 0.4.0") && shown.contains("`access.trusted_network = true`"), "{shown}");
-    assert!(!shown.contains("name them in `engine.share`") && !shown.contains("--stop-timeout"), "{shown}");
+    assert!(shown.contains("Release 0.4.0") && shown.contains("`access.trusted_network = true`"), "{shown}");
+    assert!(!shown.contains("name them in `engine.share`"), "{shown}");
 }
 
 #[test]
-fn a_node_of_an_earlier_release_gets_only_its_own_steps() {
-    let mut node = dockless_testkit::machine::swarm::member(1, None, &[], &[]);
-    node.stop();
-    std::fs::write(node.data().join("format"), "dockless data directory, format 1\ncreated by 0.3.0\n")
-        .unwrap();
-    node.start();
-    let shown = node.run(&["config"]).expect(0).stdout;
-    assert!(shown.contains("up to 0.3.0") && shown.contains("--stop-timeout 180"), "{shown}");
-    assert!(!shown.contains("If you use quotas") && !shown.contains("If you have alerts"), "{shown}");
+fn a_member_of_an_older_release_is_told_which_one_to_pass_through() {
+    const PASS_THROUGH: &str = "bring every member to 0.4.0";
+    for kind in [Kind::Swarm, Kind::Cluster] {
+        let mut node = Machine::new(kind).started();
+        created_by(&node, "created by 0.3.0\n");
+        assert!(!node.run(&["config"]).expect(0).stderr.contains(PASS_THROUGH), "a single node need not");
+        node.token("create");
+        node.run(&["config"]).expect(0).assert_stderr(PASS_THROUGH);
+        node.stop();
+        node.start();
+        let upgraded = node.run(&["config"]).expect(0);
+        assert!(!upgraded.stderr.contains(PASS_THROUGH), "{}", upgraded.stderr);
+        assert!(upgraded.stdout.contains("`dockless config` of 0.4.0"), "{}", upgraded.stdout);
+    }
 }
 
 #[test]
-fn a_node_of_the_first_release_gets_only_the_steps_since_then() {
-    let created = ("format", "dockless data directory, format 1\ncreated by 0.2.0\n");
-    for (file, text) in [created, ("upgraded", "19208d8d 1000\n")] {
+fn the_last_release_is_found_in_the_records_of_all_earlier_ones() {
+    for (line, record, release) in [
+        ("", None, "0.1.0"),
+        ("created by 0.2.0\n", None, "0.2.0"),
+        ("", Some("19208d8d 1000\n"), "0.2.0"),
+        ("created by 0.2.0\n", Some("0.3.0 1000 0.4.0\n"), "0.4.0"),
+    ] {
         let mut node = Machine::new(Kind::Swarm).started();
         node.stop();
-        std::fs::write(node.data().join(file), text).unwrap();
+        created_by(&node, line);
+        if let Some(record) = record {
+            std::fs::write(node.data().join("upgraded"), record).unwrap();
+        }
         node.start();
         let shown = node.run(&["config"]).expect(0).stdout;
-        assert!(shown.contains("up to 0.2.0") && shown.contains("If you have alerts or scripts"), "{shown}");
-        assert!(!shown.contains("SIGHUP"), "{shown}");
-        let record = std::fs::read_to_string(node.data().join("upgraded")).unwrap();
-        assert!(
-            record.starts_with("0.2.0 ") && record.trim().ends_with(env!("CARGO_PKG_VERSION")),
-            "{record}"
-        );
+        assert!(shown.contains(&format!("Release {release} has run this node")), "{shown}");
     }
 }

@@ -1,36 +1,19 @@
-//! Which build this is, and from which one a data directory was upgraded.
+//! Which build this is, and from which release a data directory was upgraded.
 
 use std::path::Path;
 use std::sync::OnceLock;
 
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, FormatError, Runtime, StateFile};
 use dockless_store::DataDirectory;
+pub use dockless_transport::{Incompatible, PREVIOUS_RELEASE, Protocol};
 
 /// The commit that the program was built from, if its source had one. Set once by `main`.
 pub static COMMIT: OnceLock<&str> = OnceLock::new();
 
-/// The file with the earlier build, the time of the upgrade, and the release that it led to.
-const FILE: &str = "upgraded";
-const FILE_BYTES_MAX: usize = 256;
+const OWN_RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// For how long after an upgrade its steps are shown: 30 days.
 const SHOWN_FOR_MS: u64 = 30 * 24 * 3_600_000;
-
-/// The release that did not record its own name in [`FILE`].
-const FIRST_RELEASE: &str = "0.2.0";
-
-/// The releases with steps for their upgrade, newest first.
-const EARLIER_RELEASES: [&str; 3] = ["0.4.0", "0.3.0", FIRST_RELEASE];
-
-/// The development builds, which called themselves 0.1.0, newest first, each with a file that it was the first to create.
-const DEVELOPMENT_BUILDS: [(&str, &str); 3] =
-    [("b0a1575a", "ballast"), ("19208d8d", "mounts.socket"), ("c11e55f", "ledger")];
-
-/// The releases and development builds with steps for their upgrade, newest first.
-pub fn earlier_builds() -> impl Iterator<Item = &'static str> {
-    EARLIER_RELEASES.into_iter().chain(DEVELOPMENT_BUILDS.map(|(build, _)| build))
-}
 
 /// The last upgrade of a data directory.
 struct Upgrade {
@@ -40,37 +23,58 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    fn read(disk: &dyn Disk, data: &Path) -> Option<Self> {
-        let record = read_file(disk, &data.join(FILE), FILE_BYTES_MAX).ok()?;
-        let mut words = std::str::from_utf8(&record).ok()?.split_whitespace();
-        let (from, at_ms) = (words.next()?.to_owned(), words.next()?.parse().ok()?);
-        Some(Self { from, at_ms, to: words.next().unwrap_or(FIRST_RELEASE).to_owned() })
+    fn file(data: &Path) -> StateFile<Self> {
+        let encode = |Self { from, at_ms, to }: &Self| Ok(format!("{from} {at_ms} {to}\n").into_bytes());
+        StateFile::with_format(data.join("upgraded"), 256, encode, Self::decode).public()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        let (from, at_ms, to) = match Vec::from_iter(std::str::from_utf8(bytes)?.split_whitespace())[..] {
+            [from, at_ms, to, ..] => (from, at_ms, to),
+            // The first release did not record its own name.
+            [from, at_ms] => (from, at_ms, "0.2.0"),
+            _ => return Err("it is incomplete".into()),
+        };
+        Ok(Self { from: from.to_owned(), at_ms: at_ms.parse()?, to: to.to_owned() })
     }
 }
 
-/// The one of [`earlier_builds`] whose steps concern a data directory, unless its upgrade was long ago. Blocks.
-pub fn earlier_build(disk: &dyn Disk, data: &Path, now_ms: u64) -> Option<&'static str> {
-    let name = match Upgrade::read(disk, data) {
-        Some(last) if now_ms.saturating_sub(last.at_ms) < SHOWN_FOR_MS => last.from,
-        Some(last) => last.to,
-        None => DataDirectory::created_by(disk, data).or_else(|| {
-            let found = DEVELOPMENT_BUILDS.into_iter().find(|(_, file)| disk.stat(&data.join(file)).is_ok());
-            found.map(|(build, _)| build.to_owned())
-        })?,
-    };
-    earlier_builds().find(|known| *known == name)
+/// The major and minor number of a release. `None`, which comes first, for the commit of a development build.
+fn series(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split('.').map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-/// Records which earlier build has used the directory. Must come first, because this build creates the same files. Blocks.
+/// Whether a release is too old to work beside this one.
+pub fn is_before_previous(release: &str) -> bool {
+    series(release) < series(PREVIOUS_RELEASE)
+}
+
+/// The earlier release that was the last to use a data directory; `None` once this one has. Blocks.
+pub fn pending_upgrade(disk: &dyn Disk, data: &Path) -> Option<String> {
+    let last = match Upgrade::file(data).load(disk) {
+        Ok(Some(upgrade)) => upgrade.to,
+        _ if disk.stat(&data.join("format")).is_err() => return None,
+        // Development builds recorded no release, and called themselves 0.1.0.
+        _ => DataDirectory::created_by(disk, data).unwrap_or_else(|| "0.1.0".to_owned()),
+    };
+    (series(&last) < series(OWN_RELEASE)).then_some(last)
+}
+
+/// The earlier release from which a data directory will be upgraded, or was a short time ago. Blocks.
+pub fn upgraded_from(disk: &dyn Disk, data: &Path, now_ms: u64) -> Option<String> {
+    pending_upgrade(disk, data).or_else(|| {
+        let last = Upgrade::file(data).load(disk).ok()??;
+        (now_ms.saturating_sub(last.at_ms) < SHOWN_FOR_MS).then_some(last.from)
+    })
+}
+
+/// Records that this release now uses the directory of an earlier one. Blocks.
 pub(super) fn note_upgrade(runtime: &Runtime, data: &Path) {
-    let (disk, now_ms, own) = (&*runtime.disk, runtime.clock.unix_ms(), env!("CARGO_PKG_VERSION"));
-    let is_noted = Upgrade::read(disk, data).is_some_and(|last| last.to == own);
-    let Some(build) = earlier_build(disk, data, now_ms).filter(|_| !is_noted) else { return };
-    tracing::info!(
-        "this node was upgraded from a build up to {build}; `dockless config` shows the steps that concern it"
-    );
-    let record = format!("{build} {now_ms} {own}\n");
-    if let Err(error) = write_file_durable(disk, &data.join(FILE), record.as_bytes(), false) {
-        tracing::warn!(%error, "cannot record the upgrade; `dockless config` may omit steps of docs/upgrade.md");
+    let Some(from) = pending_upgrade(&*runtime.disk, data) else { return };
+    tracing::info!("this node was upgraded from {from}; `dockless config` shows the steps that concern it");
+    let upgrade = Upgrade { from, at_ms: runtime.clock.unix_ms(), to: OWN_RELEASE.to_owned() };
+    if let Err(error) = Upgrade::file(data).save(&*runtime.disk, &upgrade) {
+        tracing::warn!(%error, "cannot record the upgrade; `dockless config` shows its steps for longer");
     }
 }

@@ -6,10 +6,8 @@ use clap::Args;
 use dockless_config as config;
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
-use dockless_node::release;
 use dockless_rest::operations as op;
 use dockless_rest::settings::StoredSettings;
-use dockless_runtime::Runtime;
 use toml::{Table, Value};
 use toml_edit::{DocumentMut, Item};
 
@@ -95,27 +93,10 @@ impl CheckConfig {
             return Ok(());
         };
         let stored = show_running(&data, settings.stated.has_file).await?;
-        show_upgrade_steps(&data, given, stored.as_ref())
+        let of_node = stored.iter().flat_map(|stored| [&stored.text, &stored.file]);
+        let keys: Vec<Table> = of_node.filter_map(|text| text.parse().ok()).chain([given]).collect();
+        upgrade_steps::show(&data, &keys, stored.is_some()).await
     }
-}
-
-/// Prints the steps that concern a node which an earlier build has run, as comments.
-fn show_upgrade_steps(data: &Path, given: Table, stored: Option<&StoredSettings>) -> Result<(), Failure> {
-    let Runtime { disk, clock, .. } = Runtime::real();
-    let Some(build) = release::earlier_build(&*disk, data, clock.unix_ms()) else { return Ok(()) };
-    let of_node = stored.iter().flat_map(|stored| [&stored.text, &stored.file]);
-    let keys: Vec<Table> = of_node.filter_map(|text| text.parse().ok()).chain([given]).collect();
-    output::line(&format!(
-        "\n# A build up to {build} has run this node. These steps of the upgrade may concern it:"
-    ))?;
-    for step in upgrade_steps::concerning(build, &keys, |path| disk.stat(&data.join(path)).is_ok()) {
-        output::line(&format!("# - {step}"))?;
-    }
-    // The two oldest builds keep no settings.
-    if stored.is_none() && !["19208d8d", "c11e55f"].contains(&build) {
-        output::line("# Run this command while the node runs, to get the steps for its settings too.")?;
-    }
-    Ok(())
 }
 
 /// Adds a comment to each value: the first of `origins` that has its key.
