@@ -112,8 +112,7 @@ impl Digest {
     pub fn parse(text: &str) -> Result<Self, DigestError> {
         let (name, encoded) = text.split_once(':').ok_or(DigestError::InvalidSyntax)?;
         let algorithm = Algorithm::parse(name)?;
-        let is_hex = encoded.bytes().all(|digit| hex::value(digit).is_some());
-        if encoded.len() != algorithm.hex_len() || !is_hex {
+        if encoded.len() != algorithm.hex_len() || !hex::is_lower_case(encoded) {
             return Err(DigestError::InvalidSyntax);
         }
         Ok(Self { text: text.into(), algorithm })
@@ -165,17 +164,13 @@ impl Digest {
 
     /// The raw bytes, decoded from the hexadecimal part.
     pub fn bytes(&self) -> impl Iterator<Item = u8> {
-        let (pairs, _) = self.hex().as_bytes().as_chunks::<2>();
-        pairs.iter().map(|pair| hex::byte(*pair).expect("a digest holds lower-case hexadecimal only"))
+        ::hex::decode(self.hex()).expect("a digest holds hexadecimal only").into_iter()
     }
 
     /// Builds a digest from the raw output of `algorithm`.
     fn from_output(algorithm: Algorithm, output: &[u8]) -> Self {
         debug_assert_eq!(output.len() * 2, algorithm.hex_len(), "output of the wrong length");
-        let mut text = String::with_capacity(algorithm.as_str().len() + 1 + algorithm.hex_len());
-        text.push_str(algorithm.as_str());
-        text.push(':');
-        hex::push(&mut text, output);
+        let text = [algorithm.as_str(), ":", &hex::encode(output)].concat();
         Self { text: text.into(), algorithm }
     }
 }

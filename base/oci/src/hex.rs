@@ -3,42 +3,18 @@
 /// Encodes `bytes`.
 #[must_use]
 pub fn encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    push(&mut text, bytes);
-    text
+    hex::encode(bytes)
 }
 
 /// Decodes lower-case hexadecimal; `None` for anything else.
 #[must_use]
 pub fn decode(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    if !rest.is_empty() {
-        return None;
-    }
-    pairs.iter().map(|pair| byte(*pair)).collect()
+    if is_lower_case(text) { hex::decode(text).ok() } else { None }
 }
 
-/// Appends the digits of `bytes`.
-pub(crate) fn push(text: &mut String, bytes: &[u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for byte in bytes {
-        text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        text.push(char::from(DIGITS[usize::from(byte & 15)]));
-    }
-}
-
-/// The byte of two digits.
-pub(crate) fn byte([high, low]: [u8; 2]) -> Option<u8> {
-    Some(value(high)? << 4 | value(low)?)
-}
-
-/// The value of one digit.
-pub(crate) const fn value(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    }
+/// Whether `text` has only lower-case hexadecimal digits.
+pub(crate) fn is_lower_case(text: &str) -> bool {
+    text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use dockless_oci::hex;
 use ldap3::SearchEntry;
 
 use super::person::texts;
@@ -71,14 +72,14 @@ impl Dn {
         let mut finish = |part: &mut Vec<u8>, separator| {
             parts.push((std::mem::take(part).trim_ascii().to_ascii_lowercase(), separator));
         };
-        let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+        let escaped = |after: &[u8]| hex::decode(&str::from_utf8(after.get(..2)?).ok()?.to_ascii_lowercase());
         let mut rest = text.as_bytes();
         while let Some((&byte, after)) = rest.split_first() {
             rest = after;
             match (byte, after) {
-                (b'\\', [first, tail @ ..]) => match digit(first).zip(tail.first().and_then(digit)) {
-                    Some((high, low)) => {
-                        part.push(high << 4 | low);
+                (b'\\', [first, tail @ ..]) => match escaped(after) {
+                    Some(bytes) => {
+                        part.extend(bytes);
                         rest = &tail[1..];
                     }
                     None => {
