@@ -4,8 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use dockless_runtime::Runtime;
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+use dockless_runtime::{Runtime, StateFile};
 
 use super::token::KEY_BYTES;
 
@@ -16,13 +15,8 @@ pub const TOKEN_KEY_FILE: &str = "token.key";
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The disk failed.
-    #[error("the token key {path} cannot be read or created: {cause}")]
-    Io {
-        /// The file.
-        path: PathBuf,
-        #[source]
-        cause: io::Error,
-    },
+    #[error("the token key is not available: {0}")]
+    Io(#[from] io::Error),
     /// The file has the wrong length.
     #[error(
         "the token key {path} has {found} bytes instead of {KEY_BYTES}: restore it, or remove it to have a new one \
@@ -38,21 +32,13 @@ pub enum KeyError {
 
 /// Reads the key in `directory`, or creates it durably with mode 0600. Blocks; call it while the node starts.
 pub fn open_or_create_key(runtime: &Runtime, directory: &Path) -> Result<[u8; KEY_BYTES], KeyError> {
-    let path = directory.join(TOKEN_KEY_FILE);
-    let disk = &*runtime.disk;
-    let failed = |cause| KeyError::Io { path: path.clone(), cause };
-    match read_file(disk, &path, 1024) {
-        Ok(bytes) => {
-            let wrong_length = KeyError::Length { path: path.clone(), found: bytes.len() };
-            bytes.try_into().map_err(|_| wrong_length)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let mut key = [0; KEY_BYTES];
-            runtime.entropy.fill(&mut key);
-            create_dir_durable(disk, directory).map_err(failed)?;
-            write_file_durable(disk, &path, &key, true).map_err(failed)?;
-            Ok(key)
-        }
-        Err(error) => Err(failed(error)),
+    let file = StateFile::bytes(directory.join(TOKEN_KEY_FILE), 1024).creating_directory();
+    if let Some(bytes) = file.load(&*runtime.disk)? {
+        let wrong_length = KeyError::Length { path: file.path().to_owned(), found: bytes.len() };
+        return bytes.try_into().map_err(|_| wrong_length);
     }
+    let mut key = [0; KEY_BYTES];
+    runtime.entropy.fill(&mut key);
+    file.save(&*runtime.disk, &key.to_vec())?;
+    Ok(key)
 }

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, Runtime, StateFile};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
@@ -100,29 +99,31 @@ impl LastUses {
     pub async fn synchronize(self: &Arc<Self>, runtime: &Runtime, data: &Path) {
         let this = self.clone();
         let disk = runtime.disk.clone();
-        let path = data.join(FILE);
+        let file = StateFile::json(data.join(FILE), FILE_BYTES_MAX);
         if let Ok(Err(error)) =
-            runtime.blocking("last use of accounts", move || this.load_and_save(&*disk, path)).await
+            runtime.blocking("last use of accounts", move || this.load_and_save(&*disk, &file)).await
         {
-            tracing::debug!(%error, "reading or writing `{FILE}` failed; a restart may lose when accounts were used");
+            tracing::debug!(%error, "storing when accounts were used failed; a restart may lose those times");
         }
     }
 
-    fn load_and_save(&self, disk: &dyn Disk, path: PathBuf) -> io::Result<()> {
+    fn load_and_save(&self, disk: &dyn Disk, file: &StateFile<UseTimes>) -> io::Result<()> {
         let mut is_loaded = self.is_loaded.lock();
         if !*is_loaded {
-            match read_file(disk, &path, FILE_BYTES_MAX) {
-                Ok(bytes) => self.times.write().merge(serde_json::from_slice(&bytes).unwrap_or_default()),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
+            match file.load(disk) {
+                // A damaged file is replaced.
+                Err(error) if error.kind() == ErrorKind::InvalidData => {}
+                loaded => {
+                    let stored = loaded?.unwrap_or_default();
+                    self.times.write().merge(stored);
+                }
             }
             *is_loaded = true;
         }
         if !self.is_changed.swap(false, Ordering::Relaxed) {
             return Ok(());
         }
-        let bytes = serde_json::to_vec(&*self.times.read())?;
-        write_file_durable(disk, &path, &bytes, true)
-            .inspect_err(|_| self.is_changed.store(true, Ordering::Relaxed))
+        let times = self.times.read().clone();
+        file.save(disk, &times).inspect_err(|_| self.is_changed.store(true, Ordering::Relaxed))
     }
 }

@@ -41,7 +41,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
-use dockless_runtime::{Disk, DiskFile, OpenMode};
+use dockless_runtime::{Disk, DiskFile, OpenMode, StateFile};
 
 /// The format that this release writes. Newer formats are refused.
 pub const FORMAT: u32 = 1;
@@ -172,21 +172,18 @@ impl DataDirectory {
 
     /// Stores the path of the admin API's socket for [`DataDirectory::find_admin_socket`]. Blocks.
     pub fn keep_admin_socket(&self, disk: &dyn Disk, socket: &Path) -> io::Result<()> {
-        let file = self.path.join(ADMIN_PATH_FILE);
-        if socket != self.admin_socket() {
-            return write_file_durable(disk, &file, socket.as_os_str().as_bytes(), true);
+        let file = admin_path_file(&self.path);
+        if socket == self.admin_socket() {
+            return file.remove(disk);
         }
-        match disk.remove(&file) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        file.save(disk, &socket.as_os_str().as_bytes().to_vec())
     }
 
     /// The path of the admin API's socket of a node, even if the node is not running. Blocks.
     #[must_use]
     pub fn find_admin_socket(disk: &dyn Disk, data: &Path) -> PathBuf {
-        match read_file(disk, &data.join(ADMIN_PATH_FILE), ADMIN_PATH_BYTES_MAX) {
-            Ok(path) if !path.is_empty() => PathBuf::from(OsString::from_vec(path)),
+        match admin_path_file(data).load(disk) {
+            Ok(Some(path)) if !path.is_empty() => PathBuf::from(OsString::from_vec(path)),
             _ => data.join("admin.sock"),
         }
     }
@@ -236,6 +233,10 @@ impl fmt::Debug for DataDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("DataDirectory").field("path", &self.path).finish_non_exhaustive()
     }
+}
+
+fn admin_path_file(data: &Path) -> StateFile<Vec<u8>> {
+    StateFile::bytes(data.join(ADMIN_PATH_FILE), ADMIN_PATH_BYTES_MAX)
 }
 
 /// Parses the file `format`.

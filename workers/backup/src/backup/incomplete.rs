@@ -1,11 +1,10 @@
 //! The record of what an incomplete backup lacks. A restore notices a missing blob by itself, but not a missing volume
 //! or key.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
-use dockless_runtime::Disk;
-use dockless_runtime::disk::{read_file, remove_durable, write_file_durable};
+use dockless_runtime::{Disk, StateFile};
 use serde::{Deserialize, Serialize};
 
 use super::{LeftOut, SMALL_BYTES_MAX};
@@ -26,21 +25,20 @@ pub(super) struct Incomplete {
 }
 
 impl Incomplete {
+    fn file(backup: &Path) -> StateFile<Self> {
+        StateFile::json(backup.join(FILE), SMALL_BYTES_MAX)
+    }
+
     pub(super) fn read(disk: &dyn Disk, backup: &Path) -> io::Result<Self> {
-        let path = backup.join(FILE);
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
-        match read_file(disk, &path, SMALL_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
-            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(named),
-        }
+        Ok(Self::file(backup).load(disk)?.unwrap_or_default())
     }
 
     /// Removes the file if the newest state is complete.
     pub(super) fn write(mut self, disk: &dyn Disk, backup: &Path) -> io::Result<()> {
         if self.newest.is_empty() {
-            return remove_durable(disk, &backup.join(FILE));
+            return Self::file(backup).remove(disk);
         }
         self.newest.truncate(ITEMS_MAX);
-        write_file_durable(disk, &backup.join(FILE), &serde_json::to_vec(&self)?, true)
+        Self::file(backup).save(disk, &self)
     }
 }

@@ -10,10 +10,8 @@ use std::path::{Path, PathBuf};
 
 use dockless_meta::snapshot::{self, SnapshotError};
 use dockless_registry::REGISTRY_ID_FILE;
-use dockless_runtime::Disk;
-use dockless_runtime::disk::{
-    create_dir_durable, read_file, remove_tree, rename_durable, write_file_durable,
-};
+use dockless_runtime::disk::{create_dir_durable, remove_tree, rename_durable};
+use dockless_runtime::{Disk, StateFile};
 use dockless_volume::backup as volumes;
 use serde::{Deserialize, Serialize};
 
@@ -41,20 +39,18 @@ pub struct Retention {
 }
 
 impl Retention {
+    fn file(backup: &Path) -> StateFile<Self> {
+        StateFile::json(backup.join(RETENTION_FILE), SMALL_BYTES_MAX).public().creating_directory()
+    }
+
     /// That of a backup.
     pub fn read(disk: &dyn Disk, backup: &Path) -> io::Result<Self> {
-        let path = backup.join(RETENTION_FILE);
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
-        match read_file(disk, &path, SMALL_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self { daily: 7, weekly: 4 }),
-            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(named),
-        }
+        Ok(Self::file(backup).load(disk)?.unwrap_or(Self { daily: 7, weekly: 4 }))
     }
 
     /// Makes it that of a backup.
     pub fn write(self, disk: &dyn Disk, backup: &Path) -> io::Result<()> {
-        create_dir_durable(disk, &backup.join(DIRECTORY))?;
-        write_file_durable(disk, &backup.join(RETENTION_FILE), &serde_json::to_vec(&self)?, false)
+        Self::file(backup).save(disk, &self)
     }
 
     /// Those of the ascending `times` that stay. The latest does, unless none is kept.
