@@ -10,13 +10,13 @@
 mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_local::{Error, LocalStorage, Requester};
 use dockless_meta::{CommandChanges, EventFollower, ImageChange, Origin};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, async_trait, timeout};
+use dockless_runtime::{Backoff, BoxFuture, Worker, async_trait, timeout};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
@@ -73,20 +73,12 @@ impl Authors {
     pub(crate) fn start(holders: Holders) -> Arc<Self> {
         let authors = Arc::new(Self { local: holders.fetcher.local.clone(), holders });
         authors.holders.jobs.queries().handle(KIND, Arc::<Self>::downgrade(&authors));
-        let tasks: [(_, BoxFuture<'static, _>); 2] = [
-            ("save authors", Box::pin(keep_saving(Arc::downgrade(&authors)))),
-            ("fetch authors", Box::pin(keep_fetching(Arc::downgrade(&authors)))),
-        ];
-        for (name, task) in tasks {
-            let stopping = authors.local.stopping();
-            authors.local.runtime.spawn(name, async move {
-                tokio::select! {
-                    biased;
-                    () = stopping.requested() => {}
-                    _ = task => {}
-                }
-            });
-        }
+        let local = &authors.local;
+        let saving = Worker::on_demand(&local.runtime, "storing who made changes").until(local.stopping());
+        saving.woken_by(local.unsaved_authors.added.clone()).spawn(&authors, Self::save_and_pause);
+        let sweeping = local.worker("deleting the authors of old changes", SWEEP_EVERY);
+        sweeping.first_after(SWEEP_EVERY).spawn(&authors, Self::sweep);
+        local.runtime.spawn("fetch authors", keep_fetching(&authors));
         authors
     }
 
@@ -295,8 +287,36 @@ impl Authors {
         Ok(())
     }
 
-    /// Fetches and stores the authors of the next batch of changes that other members have made. Returns `false` if no
-    /// changes are left.
+    async fn save_and_pause(self: Arc<Self>) -> Result<(), Error> {
+        let saved = self.save().await;
+        let pause = if saved.is_ok() { PAUSE } else { RETRY_AFTER };
+        if saved.is_err() {
+            // The worker does not retry by itself during an outage.
+            self.local.unsaved_authors.added.notify_one();
+        }
+        let saved = self.local.ignoring_outage(saved);
+        let clock = self.local.runtime.clock.clone();
+        drop(self);
+        clock.sleep(pause).await;
+        saved
+    }
+
+    async fn sweep(self: Arc<Self>) -> Result<(), Error> {
+        let workers = self.holders.jobs.workers();
+        // In a cluster, only the leader deletes old rows, because the deletions are replicated.
+        if workers.topology == Topology::Cluster && workers.own.rank != Rank::Leader {
+            return Ok(());
+        }
+        self.local.ignoring_outage(rows::sweep(&self.local).await)
+    }
+
+    /// Fetches and stores the authors of the changes that other members have made since the last call.
+    async fn fetch_new(&self, follower: &mut EventFollower) -> Result<(), Error> {
+        while self.fetch_next(follower).await? {}
+        Ok(())
+    }
+
+    /// Does so for the next batch of changes. Returns `false` if no changes are left.
     async fn fetch_next(&self, follower: &mut EventFollower) -> Result<bool, Error> {
         let commands = {
             let view = self.local.view()?;
@@ -351,55 +371,21 @@ impl QueryHandler for Authors {
     }
 }
 
-/// Saves new authors, and regularly deletes old rows. Returns `None` when `Authors` has been dropped.
-async fn keep_saving(authors: Weak<Authors>) -> Option<()> {
-    let (clock, added) = {
-        let local = &authors.upgrade()?.local;
-        (local.runtime.clock.clone(), local.unsaved_authors.added.clone())
-    };
-    let mut sweep_at = clock.monotonic() + SWEEP_EVERY;
-    loop {
-        let _time_to_sweep = timeout(&*clock, SWEEP_EVERY, added.notified()).await;
-        let authors = authors.upgrade()?;
-        let mut result = authors.save().await;
-        if sweep_at <= clock.monotonic() {
-            sweep_at = clock.monotonic() + SWEEP_EVERY;
-            let workers = authors.holders.jobs.workers();
-            // In a cluster, only the leader deletes old rows, because the deletions are replicated.
-            if workers.topology != Topology::Cluster || workers.own.rank == Rank::Leader {
-                result = result.and(rows::sweep(&authors.local).await);
-            }
-        }
-        drop(authors);
-        if let Err(error) = &result {
-            tracing::debug!(%error, "storing who made the latest changes failed; retrying");
-            added.notify_one();
-        }
-        clock.sleep(if result.is_ok() { PAUSE } else { RETRY_AFTER }).await;
-    }
-}
-
-/// Fetches the authors of other members' changes as they arrive. Returns `None` when the node stops.
-async fn keep_fetching(authors: Weak<Authors>) -> Option<()> {
-    let (clock, mut applied) = {
-        let local = &authors.upgrade()?.local;
-        (local.runtime.clock.clone(), local.ledger.applied())
-    };
+/// Fetches the authors of other members' changes as they arrive, until the node stops.
+fn keep_fetching(authors: &Arc<Authors>) -> BoxFuture<'static, ()> {
+    let mut applied = authors.local.ledger.applied();
     let mut follower = EventFollower::after(*applied.borrow_and_update());
-    loop {
-        applied.changed().await.ok()?;
-        clock.sleep(PAUSE).await;
-        applied.mark_unchanged();
-        let authors = authors.upgrade()?;
-        loop {
-            match authors.fetch_next(&mut follower).await {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    tracing::debug!(%error, "keeping who made a change failed; lists ask other members");
-                    break;
-                }
-            }
+    let mut worker = Worker::on_demand(&authors.local.runtime, "fetching who made changes")
+        .woken_by_changes(applied)
+        .debounced(PAUSE)
+        .retrying(Backoff::new(RETRY_AFTER, RETRY_AFTER))
+        .until(authors.local.stopping());
+    let authors = Arc::downgrade(authors);
+    Box::pin(async move {
+        while worker.next_round().await
+            && let Some(authors) = authors.upgrade()
+        {
+            worker.record(&authors.local.ignoring_outage(authors.fetch_new(&mut follower).await));
         }
-    }
+    })
 }

@@ -6,15 +6,13 @@
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
-use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_local::{Manifest, StorageSettings};
+use dockless_local::{LocalStorage, Manifest};
 use dockless_oci::{Digest, RepositoryName, media_type};
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime, Shutdown};
+use dockless_runtime::{Disk, Runtime, StateFile};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -66,17 +64,27 @@ struct Table {
 
 /// The counts of a node.
 pub struct PullCounts {
-    /// The path of the file; `None` for a registry that is kept only in memory.
-    path: Option<PathBuf>,
+    /// `None` for a registry that is kept only in memory.
+    file: Option<StateFile<Vec<u8>>>,
     table: Mutex<Table>,
     /// Whether the file has been read. This lock is held while the file is read or written.
     is_loaded: Mutex<bool>,
 }
 
 impl PullCounts {
-    pub(crate) fn new(settings: &StorageSettings) -> Self {
-        let path = settings.data_directory.as_ref().map(|data| data.join(FILE));
-        Self { path, table: Mutex::default(), is_loaded: Mutex::default() }
+    /// Starts to save the counts regularly, until the shutdown.
+    pub(crate) fn start(local: &Arc<LocalStorage>) -> Arc<Self> {
+        let data = local.settings.data_directory.as_ref();
+        let file = data.map(|data| StateFile::bytes(data.join(FILE), FILE_BYTES_MAX));
+        let counts = Arc::new(Self { file, table: Mutex::default(), is_loaded: Mutex::default() });
+        if counts.file.is_some() {
+            let counts = counts.clone();
+            local.worker("saving pull counts", SAVED_EVERY).spawn(local, move |local| {
+                let counts = counts.clone();
+                async move { local.ignoring_outage(counts.synchronize(&local.runtime).await) }
+            });
+        }
+        counts
     }
 
     /// Counts a pull of a manifest. The count of the repository rises only for an image, because clients fetch an index
@@ -119,25 +127,18 @@ impl PullCounts {
     }
 
     /// Reads the file on the first call, and writes it if a count has changed.
-    pub async fn synchronize(self: &Arc<Self>, runtime: &Runtime) {
-        if self.path.is_some() {
-            let this = self.clone();
-            let disk = runtime.disk.clone();
-            if let Ok(Err(error)) = runtime.blocking("pull counts", move || this.load_and_save(&*disk)).await
-            {
-                tracing::warn!(%error, "reading or writing `{FILE}` failed; pull counts may be lost at a restart");
-            }
-        }
+    pub async fn synchronize(self: &Arc<Self>, runtime: &Runtime) -> io::Result<()> {
+        let Some(file) = self.file.clone() else { return Ok(()) };
+        let this = self.clone();
+        let disk = runtime.disk.clone();
+        let saving = runtime.blocking("pull counts", move || this.load_and_save(&*disk, &file));
+        saving.await.map_err(io::Error::other)?
     }
 
-    fn load_and_save(&self, disk: &dyn Disk) -> std::io::Result<()> {
-        let Some(path) = &self.path else { return Ok(()) };
+    fn load_and_save(&self, disk: &dyn Disk, file: &StateFile<Vec<u8>>) -> io::Result<()> {
         let mut is_loaded = self.is_loaded.lock();
         if !*is_loaded {
-            let bytes = match read_file(disk, path, FILE_BYTES_MAX) {
-                Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-                read => read?,
-            };
+            let bytes = file.load(disk)?.unwrap_or_default();
             for Line { key, count, at_ms } in String::from_utf8_lossy(&bytes).lines().filter_map(parse) {
                 self.table.lock().entries.entry(key).or_default().pulls.add(count, Some(at_ms));
             }
@@ -153,8 +154,7 @@ impl PullCounts {
             let digest = digest.map(|digest| format!(" {digest}")).unwrap_or_default();
             let _ = writeln!(text, "{} {} {repository}{digest}", pulls.count, pulls.last_ms.unwrap_or(0));
         }
-        write_file_durable(disk, path, text.as_bytes(), true)
-            .inspect_err(|_| self.table.lock().is_changed = true)
+        file.save(disk, &text.into_bytes()).inspect_err(|_| self.table.lock().is_changed = true)
     }
 }
 
@@ -175,13 +175,4 @@ fn parse(line: &str) -> Option<Line> {
         None => None,
     };
     Some(Line { key: (repository, digest), count, at_ms })
-}
-
-/// Saves the counts regularly, until the shutdown.
-pub(crate) async fn run(counts: Arc<PullCounts>, runtime: Runtime, stopping: Shutdown) {
-    while counts.path.is_some() && !stopping.is_requested() {
-        counts.synchronize(&runtime).await;
-        let pause = runtime.clock.sleep(SAVED_EVERY);
-        futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
-    }
 }

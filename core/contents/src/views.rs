@@ -19,7 +19,7 @@ use crate::contents::tag_order::TagOrders;
 use crate::contents::{Contents, summaries};
 use crate::holders::Holders;
 use crate::jobs::Jobs;
-use crate::pull_counts::{self, PullCounts};
+use crate::pull_counts::PullCounts;
 use crate::pulls::Pulls;
 use crate::reader::Reader;
 use crate::resolver::Resolver;
@@ -81,12 +81,6 @@ impl Views {
     ) -> Self {
         let local = &fetcher.local;
         let jobs = Arc::<Jobs>::default();
-        let runtime = &local.runtime;
-        let pull_counts = Arc::new(PullCounts::new(&local.settings));
-        runtime.spawn(
-            "save pull counts",
-            pull_counts::run(pull_counts.clone(), runtime.clone(), local.stopping()),
-        );
         let shared = SharedViews {
             authors: Authors::start(Holders { fetcher: fetcher.clone(), jobs: jobs.clone() }),
             indexes: StoredIndexes::new(local.clone(), &jobs),
@@ -94,7 +88,7 @@ impl Views {
             upkeep,
             scans,
             jobs,
-            pull_counts,
+            pull_counts: PullCounts::start(local),
             name_cache: Arc::default(),
             listing: Listing::default(),
             tag_orders: Arc::default(),

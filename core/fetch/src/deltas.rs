@@ -76,7 +76,7 @@ pub enum DeltaAnswer<T> {
     Pending,
     /// There is no delta, or it would save too little.
     Declined,
-    /// The other side is another registry, or an earlier release.
+    /// The other side makes no deltas, for example because it is another registry.
     Unsupported,
 }
 
@@ -160,8 +160,8 @@ impl Deltas {
         let cache = data.map(|data| DeltaCache::new(runtime.clone(), data.join("deltas")));
         if let Some(cache) = &cache {
             runtime.budget.register(Arc::<DeltaCache>::downgrade(cache));
-            runtime
-                .spawn("trim deltas", cache::trim(Arc::downgrade(&local), cache.clone(), local.stopping()));
+            let worker = local.worker("trimming deltas", cache::TRIM_EVERY);
+            runtime.spawn("trim deltas", cache::trim(Arc::downgrade(&local), cache.clone(), worker));
         }
         let saved_bytes = Counter::default();
         let events = Family::default();

@@ -83,13 +83,14 @@ impl Visibilities {
         if names.is_empty() {
             return;
         }
-        let (this, clock) = (Arc::downgrade(self), self.local.runtime.clock.clone());
+        let this = Arc::downgrade(self);
+        let mut worker = self.local.worker("finding private repositories in the cache", REVIEW_AGAIN_AFTER);
         self.local.runtime.spawn("review the visibility of the cache", async move {
-            while let Some(this) = this.upgrade() {
-                let Err(error) = this.review(&names).await else { return };
-                tracing::debug!(%error, "recording which cached repositories came with a login failed; retrying");
-                drop(this);
-                clock.sleep(REVIEW_AGAIN_AFTER).await;
+            while worker.next_round().await
+                && let Some(this) = this.upgrade()
+                && let Err(error) = this.review(&names).await
+            {
+                worker.record(&this.local.ignoring_outage(Err(error)));
             }
         });
     }

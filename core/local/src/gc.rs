@@ -33,7 +33,7 @@ use dockless_meta::event::Event;
 use dockless_meta::{Command, OrphanBlob, Unused, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::{Job, ProblemKind, Runtime, Shutdown, timeout};
+use dockless_runtime::{Backoff, Job, ProblemKind, Runtime, timeout};
 use dockless_spans::Layers;
 use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -142,35 +142,29 @@ impl Default for Cursor {
 }
 
 /// Collects garbage regularly, until the shutdown or until the registry is dropped.
-pub(crate) async fn run(
-    gc: Weak<GarbageCollector>,
-    fetcher: Weak<dyn Fetch>,
-    runtime: Runtime,
-    stopping: Shutdown,
-) {
-    let Some(grace) = gc.upgrade().map(|gc| gc.local.settings.gc_grace) else { return };
+pub(crate) async fn run(gc: Weak<GarbageCollector>, fetcher: Weak<dyn Fetch>) {
+    let Some(local) = gc.upgrade().map(|gc| gc.local.clone()) else { return };
+    let grace = local.settings.gc_grace;
     // Delay the first run: pushes may continue after a restart, but this node has forgotten which content they rely on.
     let start_delay = grace.clamp(INTERVAL_MIN, INTERVAL_MAX);
-    let mut interval = start_delay;
-    let mut offset_ms = clock_offset_ms(&runtime);
-    let reporter = runtime.reporter();
-    loop {
-        let pause = runtime.clock.sleep(interval);
-        futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
-        if stopping.is_requested() {
-            return;
-        }
+    let mut offset_ms = clock_offset_ms(&local.runtime);
+    let mut worker = local
+        .worker(COLLECTION_JOB, (grace / 24).clamp(INTERVAL_MIN, INTERVAL_MAX))
+        .first_after(start_delay)
+        .retrying(Backoff::new(INTERVAL_MAX, INTERVAL_MAX))
+        .reporting(&FAILED);
+    drop(local);
+    while worker.next_round().await {
         let Some((gc, fetcher)) = gc.upgrade().zip(fetcher.upgrade()) else { return };
         let previous_offset_ms = offset_ms;
-        offset_ms = clock_offset_ms(&runtime);
+        offset_ms = clock_offset_ms(&gc.local.runtime);
         if offset_ms > previous_offset_ms + CLOCK_STEP_MAX_MS {
             // Skip this run: after the jump, content looks older than it is. This happens on a machine that gets the
             // time from the network after its start.
             tracing::info!("the clock jumped forward; garbage collection is paused for a while");
-            interval = start_delay;
+            worker = worker.first_after(start_delay);
             continue;
         }
-        interval = (grace / 24).clamp(INTERVAL_MIN, INTERVAL_MAX);
         if gc.local.settings.read_only {
             continue;
         }
@@ -178,10 +172,7 @@ pub(crate) async fn run(
             tracing::debug!(%error, "sharing the reserved names with the swarm failed; the next run tries again");
         }
         let collected = gc.run_once(&fetcher, Wait::Full, None, &mut Cursor::default()).await;
-        if collected.is_ok() {
-            reporter.set(None);
-        }
-        match collected {
+        match &collected {
             Ok(Collected { tags: 0, manifests: 0, blobs: 0, files: 0, .. }) => {}
             Ok(Collected { tags, manifests, blobs, files, bytes, .. }) => {
                 tracing::info!(tags, manifests, blobs, files, bytes, "removed unused content");
@@ -189,9 +180,11 @@ pub(crate) async fn run(
             // Only log these errors: they are listed as problems already.
             Err(error) if gc.local.writable().is_err() || gc.deletion_problem.lock().is_some() => {
                 tracing::warn!(%error, "garbage collection failed; the next run tries again");
+                continue;
             }
-            Err(error) => reporter.set(Some(FAILED.with(error))),
+            Err(_) => {}
         }
+        worker.record(&collected);
     }
 }
 

@@ -5,13 +5,11 @@
 //! *source*: another node or an upstream registry.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_oci::Digest;
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{ProblemKind, Reporter, Runtime, Shutdown};
+use dockless_runtime::{Backoff, ProblemKind, Reporter, StateFile};
 use dockless_store::{Sharing, StoreError};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -88,36 +86,30 @@ const DAMAGED: ProblemKind = ProblemKind::warning(
 );
 
 /// Runs a pass whenever one is due, until the shutdown or until the registry is dropped.
-pub(crate) async fn run(
-    scrubber: Weak<Scrubber>,
-    fetcher: Weak<dyn Fetch>,
-    runtime: Runtime,
-    stopping: Shutdown,
-) {
-    let reporter = runtime.reporter();
-    loop {
-        let pause = runtime.clock.sleep(CHECK_EVERY);
-        futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
-        let parts = scrubber.upgrade().zip(fetcher.upgrade());
-        let Some((scrubber, fetcher)) = parts else { return };
-        if stopping.is_requested() {
-            return;
+pub(crate) fn start(scrubber: &Arc<Scrubber>, fetcher: Weak<dyn Fetch>) {
+    let Some(every) = scrubber.local.settings.scrub_every else { return };
+    let worker = scrubber.local.worker("scrub", CHECK_EVERY).first_after(CHECK_EVERY).reporting(&FAILED);
+    // Quick retries would use up the attempts at a blob during a short outage.
+    worker.retrying(Backoff::new(CHECK_EVERY, CHECK_EVERY)).spawn(scrubber, move |scrubber| {
+        let fetcher = fetcher.upgrade();
+        async move {
+            let Some(fetcher) = fetcher else { return Ok(()) };
+            let stopping = scrubber.local.stopping();
+            // A shutdown may cancel the pass at any point. The work since the last saved progress is then repeated
+            // after the restart.
+            tokio::select! {
+                biased;
+                () = stopping.requested() => Ok(()),
+                scrubbed = Box::pin(scrubber.scrub_if_due(&*fetcher, every)) => scrubbed,
+            }
         }
-        let Some(every) = scrubber.local.settings.scrub_every else { return };
-        let scrubbing = Box::pin(scrubber.scrub_if_due(&*fetcher, every));
-        // A shutdown may cancel the pass at any point. The work since the last saved progress is then repeated after
-        // the restart.
-        let stopped = std::pin::pin!(stopping.requested());
-        let ended = futures_util::future::select(scrubbing, stopped).await;
-        if let futures_util::future::Either::Left((scrubbed, _)) = ended {
-            reporter.record(&FAILED, &scrubbed);
-        }
-    }
+    });
 }
 
 /// Verifies the stored blobs, and replaces damaged ones from sources.
 pub struct Scrubber {
     local: Arc<LocalStorage>,
+    file: Option<StateFile<ScrubStatus>>,
     /// The progress, for an in-memory registry, which has no progress file.
     progress: Mutex<ScrubStatus>,
     /// The blob at which the latest attempts failed, and the number of those attempts.
@@ -127,7 +119,9 @@ pub struct Scrubber {
 
 impl Scrubber {
     pub(crate) fn new(local: Arc<LocalStorage>) -> Self {
+        let data = local.settings.data_directory.as_ref();
         Self {
+            file: data.map(|data| StateFile::json(data.join(FILE), FILE_BYTES_MAX)),
             reporter: local.runtime.reporter(),
             local,
             progress: Mutex::default(),
@@ -137,7 +131,7 @@ impl Scrubber {
 
     /// The progress, and the blobs that are still damaged.
     pub async fn status(&self) -> Result<ScrubStatus, Error> {
-        let mut status = self.read_status().await?;
+        let mut status = self.read_status().await;
         // Add the blobs that requests found damaged: requests find most damage before the scrub does.
         for digest in self.local.all_missing() {
             status.note_damaged(&digest);
@@ -267,30 +261,16 @@ impl Scrubber {
         Ok(())
     }
 
-    fn file(&self) -> Option<PathBuf> {
-        self.local.settings.data_directory.as_deref().map(|data: &Path| data.join(FILE))
-    }
-
-    async fn read_status(&self) -> Result<ScrubStatus, Error> {
-        let Some(file) = self.file() else { return Ok(self.progress.lock().clone()) };
-        let disk = self.local.runtime.disk.clone();
-        let read = self
-            .local
-            .runtime
-            .blocking("scrub status", move || read_file(&*disk, &file, FILE_BYTES_MAX))
-            .await?;
+    async fn read_status(&self) -> ScrubStatus {
+        let Some(file) = &self.file else { return self.progress.lock().clone() };
         // If the file is missing or invalid, the pass begins anew.
-        Ok(read.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default())
+        file.load_async(&self.local.runtime).await.ok().flatten().unwrap_or_default()
     }
 
     async fn write_status(&self, status: &ScrubStatus) -> Result<(), Error> {
         self.progress.lock().clone_from(status);
-        let Some(file) = self.file() else { return Ok(()) };
-        let bytes = serde_json::to_vec(status).map_err(|error| Error::Internal(error.to_string()))?;
-        let disk = self.local.runtime.disk.clone();
-        let write = move || write_file_durable(&*disk, &file, &bytes, true);
-        let written = self.local.runtime.blocking("scrub status", write).await?;
-        written
-            .map_err(|error| Error::Unavailable(format!("saving the progress of the scrub failed: {error}")))
+        let Some(file) = &self.file else { return Ok(()) };
+        let saved = file.save_async(&self.local.runtime, status).await;
+        saved.map_err(|error| Error::Unavailable(error.to_string()))
     }
 }

@@ -19,6 +19,7 @@ use std::collections::HashSet;
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use dockless_meta::command::{Command, Rejection};
@@ -26,7 +27,7 @@ use dockless_meta::event::Event;
 use dockless_meta::view::View;
 use dockless_meta::{AccountChange, Ledger, LedgerError, SharedChange};
 use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, shutdown};
+use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, Shutdown, ShutdownTrigger, Worker, shutdown};
 use dockless_store::{BlobStore, Sharing};
 use parking_lot::Mutex;
 use tokio::sync::{MutexGuard, RwLock, oneshot};
@@ -185,6 +186,16 @@ impl LocalStorage {
     /// The shutdown signal, which [`LocalStorage::begin_stop`] triggers, as does dropping the storage.
     pub fn stopping(&self) -> Shutdown {
         self.stopping.clone()
+    }
+
+    /// Periodic work that ends when the registry stops.
+    pub fn worker(&self, name: &'static str, period: Duration) -> Worker {
+        Worker::every(&self.runtime, name, period).until(self.stopping())
+    }
+
+    /// Drops a worker's failure while the node accepts no changes. A full disk or a missing quorum is a problem already.
+    pub fn ignoring_outage<E>(&self, result: Result<(), E>) -> Result<(), E> {
+        if result.is_err() && self.writable().is_err() { Ok(()) } else { result }
     }
 
     /// Runs work to its end even if the client disconnects.

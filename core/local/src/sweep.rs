@@ -1,15 +1,16 @@
 //! Deletes expired uploads.
 
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_runtime::{ProblemKind, Runtime, Shutdown};
+use dockless_runtime::ProblemKind;
 use dockless_store::StoreError;
 
 use crate::error::Error;
 use crate::quota::Quotas;
 use crate::statistics::UploadStep;
 use crate::storage::{LocalStorage, interrupted};
+use crate::upload::Uploads;
 
 /// The maximum time between two runs. A run is cheap, because the number of uploads is limited.
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
@@ -25,29 +26,13 @@ const FAILED: ProblemKind = ProblemKind::warning(
 );
 
 /// Deletes expired uploads at once and then at regular intervals, until the shutdown or until the registry is dropped.
-pub(crate) async fn run(
-    local: Weak<LocalStorage>,
-    quotas: Weak<Quotas>,
-    runtime: Runtime,
-    stopping: Shutdown,
-) {
-    let reporter = runtime.reporter();
-    while !stopping.is_requested() {
-        let Some((local, quotas)) = local.upgrade().zip(quotas.upgrade()) else { return };
-        let interval = (local.settings.upload_expires_after / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        let swept = sweep_uploads(&local, &quotas).await;
-        reporter.record(&FAILED, &swept);
-        if let Ok(dropped @ 1..) = swept {
-            tracing::info!(dropped, "deleted expired uploads");
-        }
-        drop((local, quotas));
-        let pause = runtime.clock.sleep(interval);
-        futures_util::future::select(pause, std::pin::pin!(stopping.requested())).await;
-    }
+pub(crate) fn start(uploads: &Arc<Uploads>) {
+    let interval = (uploads.local.settings.upload_expires_after / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
+    let worker = uploads.local.worker("deleting expired uploads", interval).reporting(&FAILED);
+    worker.spawn(uploads, |uploads| async move { sweep_uploads(&uploads.local, &uploads.quotas).await });
 }
 
-/// Deletes the expired uploads; returns their number.
-async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, Error> {
+async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<(), Error> {
     let expires_after = u64::try_from(local.settings.upload_expires_after.as_millis()).unwrap_or(u64::MAX);
     let now = local.runtime.clock.unix_ms();
     let mut dropped = 0;
@@ -82,9 +67,9 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<usize, E
             Err(error) => failed = Some(error),
         }
     }
-    // Report a failure only now, so that one failing upload does not prevent the deletion of the others.
-    match failed {
-        Some(error) => Err(error.into()),
-        None => Ok(dropped),
+    if dropped > 0 {
+        tracing::info!(dropped, "deleted expired uploads");
     }
+    // Report a failure only now, so that one failing upload does not prevent the deletion of the others.
+    failed.map_or(Ok(()), |error| Err(error.into()))
 }

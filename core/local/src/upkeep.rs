@@ -50,16 +50,10 @@ impl Upkeep {
         runtime.budget.register(Arc::<Layers>::downgrade(&layers));
         runtime.budget.register(Arc::<Quotas>::downgrade(&quotas));
         metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
-        let stopping = || local.stopping();
-        let sources = || Arc::downgrade(fetcher);
-        runtime.spawn(
-            "upload sweep",
-            sweep::run(Arc::downgrade(local), Arc::downgrade(&quotas), runtime.clone(), stopping()),
-        );
-        runtime
-            .spawn("garbage collector", gc::run(Arc::downgrade(&gc), sources(), runtime.clone(), stopping()));
-        runtime.spawn("scrub", scrub::run(Arc::downgrade(&scrubber), sources(), runtime.clone(), stopping()));
         let uploads = Arc::new(Uploads { local: local.clone(), gc: gc.clone(), quotas: quotas.clone() });
+        sweep::start(&uploads);
+        runtime.spawn("garbage collector", gc::run(Arc::downgrade(&gc), Arc::downgrade(fetcher)));
+        scrub::start(&scrubber, Arc::downgrade(fetcher));
         Self { layers, gc, evictor, bin, quotas, scrubber, uploads }
     }
 

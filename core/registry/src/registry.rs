@@ -367,7 +367,9 @@ impl Registry {
     pub fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.local.begin_stop();
-            self.views.shared.pull_counts.synchronize(&self.local.runtime).await;
+            if let Err(error) = self.views.shared.pull_counts.synchronize(&self.local.runtime).await {
+                tracing::warn!(%error, "saving pull counts at shutdown failed; the latest ones are lost");
+            }
             if let Err(error) = self.upkeep.gc.uses.note_pulls().await {
                 tracing::debug!(%error, "storing the latest pull times at shutdown failed; garbage collection will not see them");
             }

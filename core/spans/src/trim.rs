@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::disk::remove_tree;
-use dockless_runtime::{CacheEntry, Disk, Evictable, async_trait};
+use dockless_runtime::{CacheEntry, Disk, Evictable, Worker, async_trait};
 
 use crate::cache::CacheState;
 use crate::error::SpanError;
@@ -45,18 +45,15 @@ impl Layers {
 
     /// Trims the span cache regularly; never returns.
     pub async fn keep_trimming(&self, images: &dyn IsReferenced) {
-        let clock = &self.runtime.clock;
-        let mut due = Duration::ZERO;
-        loop {
-            let has_grown =
-                self.shared.written.load(Ordering::Relaxed) > self.settings.cache_bytes_max / TRIM_SHARE;
-            if has_grown || clock.monotonic() >= due {
-                if let Err(error) = self.trim(images).await {
-                    tracing::warn!(%error, "trimming the span cache failed; retrying in a minute");
-                }
-                due = clock.monotonic() + TRIM_INTERVAL;
-            }
-            clock.sleep(POLL).await;
+        let mut worker = Worker::every(&self.runtime, "trimming the span cache", TRIM_INTERVAL);
+        while worker.next_round_or(self.until_grown()).await {
+            worker.record(&self.trim(images).await);
+        }
+    }
+
+    async fn until_grown(&self) {
+        while self.shared.written.load(Ordering::Relaxed) <= self.settings.cache_bytes_max / TRIM_SHARE {
+            self.runtime.clock.sleep(POLL).await;
         }
     }
 

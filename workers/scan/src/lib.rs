@@ -24,7 +24,7 @@ use dockless_registry::scans::{
     ImageScans, NewResult, OfferedScan, REQUEST_TYPE, RESULT_TYPE, ScanState, replacement_key_id,
 };
 use dockless_registry::{Error, InternalRegistry, Manifest, RequestContext};
-use dockless_runtime::{BoxFuture, Lru, ProblemKind, Reporter, Runtime};
+use dockless_runtime::{BoxFuture, Lru, ProblemKind, Reporter, Runtime, Worker};
 
 use crate::plan::{Duty, Plan};
 use crate::queue::{Asked, Queue};
@@ -132,19 +132,19 @@ impl Scanner {
             let clock = &self.runtime.clock;
             let (mut seen, mut sweep, mut sweep_at) = (None, Sweep::default(), Duration::ZERO);
             let (mut scanners, mut has_shared_key, mut key_id) = (Vec::new(), false, None);
-            loop {
+            let mut worker = Worker::every(&self.runtime, "scanning images", LOOK_EVERY);
+            while worker.next_round().await {
                 let plan = self.plan();
                 has_shared_key = has_shared_key || self.registry.scans().share_scan_key().await.is_ok();
-                if !plan.is_active() {
-                    // The first sweep finds what happened meanwhile.
-                    seen = None;
-                    clock.sleep(LOOK_EVERY).await;
-                    continue;
-                }
                 let pause = plan
                     .shortest_interval()
                     .map_or(SWEEP_EVERY_MAX, |every| (every / 10).min(SWEEP_EVERY_MAX));
                 let round = async {
+                    if !plan.is_active() {
+                        // The first sweep finds what happened meanwhile.
+                        seen = None;
+                        return Ok(false);
+                    }
                     let is_complete = self.follow(&plan, &mut seen).await?;
                     // The work of a lost member is found by a sweep.
                     let before = std::mem::replace(&mut scanners, plan.scanners());
@@ -163,16 +163,15 @@ impl Scanner {
                     }
                     Ok(is_busy)
                 };
-                let result: Result<bool, Error> = Box::pin(round).await;
-                match result {
-                    Ok(true) => clock.sleep(Duration::from_millis(1)).await,
-                    Ok(false) => clock.sleep(LOOK_EVERY).await,
+                let is_busy: Result<bool, Error> = match Box::pin(round).await {
                     // A cluster may find a majority again.
-                    Err(Error::Unavailable(_)) if self.plan().topology() != Topology::Cluster => return,
-                    Err(error) => {
-                        tracing::warn!(%error, "images cannot be scanned");
-                        clock.sleep(LOOK_EVERY).await;
-                    }
+                    Err(Error::Unavailable(_)) if self.plan().topology() == Topology::Cluster => Ok(false),
+                    Err(Error::Unavailable(_)) => return,
+                    result => result,
+                };
+                worker.record(&is_busy);
+                if is_busy == Ok(true) {
+                    worker = worker.first_after(Duration::from_millis(1));
                 }
             }
         })

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dockless_oci::{Digest, Reference};
 use dockless_registry::jobs::{Rank, Worker, Workers};
 use dockless_registry::{Error, ImagePattern, Matches, Registry, Selection};
-use dockless_runtime::{BoxFuture, Problem, ProblemKind, Runtime};
+use dockless_runtime::{Backoff, BoxFuture, ProblemKind, Runtime};
 
 pub use self::copy::{
     Copied, Copier, CopyProgress, IMAGES_AT_ONCE, ImageSet, Listed, Listing, Options, Plan, Route, Transfers,
@@ -38,14 +38,15 @@ pub fn run(
         if registry.jobs().workers().own.shares_state {
             runtime.clock.sleep(ANNOUNCED_WITHIN).await;
         }
-        let reporter = runtime.reporter();
-        loop {
-            if is_chosen(&registry.jobs().workers(), &job) {
-                reporter.replace(fetch(&registry, &images, &selection).await);
-                runtime.clock.sleep(pause).await;
-            } else {
-                reporter.replace(None);
-                runtime.clock.sleep(CHECK_EVERY).await;
+        let mut rounds = dockless_runtime::Worker::every(&runtime, "sync", pause)
+            .retrying(Backoff::new(pause, pause))
+            .reporting(&INCOMPLETE);
+        while rounds.next_round().await {
+            let is_own = is_chosen(&registry.jobs().workers(), &job);
+            let failure = if is_own { fetch(&registry, &images, &selection).await } else { None };
+            rounds.record(&failure.map_or(Ok(()), Err));
+            if !is_own {
+                rounds = rounds.first_after(CHECK_EVERY);
             }
         }
     })
@@ -80,15 +81,15 @@ fn is_chosen(workers: &Workers, job: &str) -> bool {
     workers.is_settled && (!is_shared || is_first())
 }
 
-/// Fetches the images once. Errors are logged, and the images are tried again next time. Returns the last of them.
-async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selection) -> Option<Problem> {
+/// Fetches the images once. Errors are logged, and the images are tried again next time. Describes the last one.
+async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selection) -> Option<String> {
     let mut problem = None;
     for pattern in patterns {
         let Matches { images, unlisted } = match registry.prefetcher().matching_images(pattern).await {
             Ok(found) => found,
             Err(error) => {
                 tracing::warn!(images = pattern.repositories.as_str(), %error, "cannot list the images to fetch");
-                problem = Some(INCOMPLETE.with(format_args!("{}: {error}", pattern.repositories)));
+                problem = Some(format!("{}: {error}", pattern.repositories));
                 continue;
             }
         };
@@ -98,7 +99,7 @@ async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selec
         }
         for error in unlisted {
             tracing::warn!(images = pattern.repositories.as_str(), error, "cannot list the images to fetch");
-            problem = Some(INCOMPLETE.with(error));
+            problem = Some(error);
         }
         for (repository, tag) in images {
             match registry.prefetcher().prefetch(&repository, &Reference::Tag(tag.clone()), selection).await {
@@ -109,7 +110,7 @@ async fn fetch(registry: &Registry, patterns: &[ImagePattern], selection: &Selec
                 }
                 Err(error) => {
                     tracing::warn!(%repository, %tag, %error, "cannot fetch an image completely; the next sync tries again");
-                    problem = Some(INCOMPLETE.with(format_args!("{repository}:{tag}: {error}")));
+                    problem = Some(format!("{repository}:{tag}: {error}"));
                 }
             }
         }

@@ -10,7 +10,7 @@ use dockless_meta::{CommandChanges, Ledger, LedgerError, Origin};
 use dockless_oci::RepositoryName;
 use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Jobs, Topology};
 use dockless_registry::{Author, Authors};
-use dockless_runtime::{Lru, Runtime, async_trait};
+use dockless_runtime::{Lru, Runtime, Worker, async_trait};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -123,7 +123,8 @@ impl Webhooks {
     }
 
     async fn follow_members(self: Arc<Self>) {
-        while self.ledger.check() != Err(LedgerError::Stopped) {
+        let mut worker = Worker::every(&self.runtime, "following the webhooks of members", LOOK_EVERY);
+        while worker.next_round().await && self.ledger.check() != Err(LedgerError::Stopped) {
             let workers = self.jobs.workers();
             let others = if workers.topology == Topology::Swarm { &workers.others[..] } else { &[] };
             let offered =
@@ -134,7 +135,6 @@ impl Webhooks {
             for job in jobs.into_iter().take(FOREIGN_MAX).chain(own) {
                 self.follow(job);
             }
-            self.runtime.clock.sleep(LOOK_EVERY).await;
         }
     }
 

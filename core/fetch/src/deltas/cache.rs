@@ -14,7 +14,7 @@ use dockless_local::LocalStorage;
 use dockless_oci::Digest;
 use dockless_runtime::disk::{read_exact_at, write_all_at};
 use dockless_runtime::{
-    CacheEntry, Disk, DiskFile, Evictable, OpenMode, Priority, Runtime, Shutdown, async_trait,
+    CacheEntry, Disk, DiskFile, Evictable, OpenMode, Priority, Runtime, Worker, async_trait,
 };
 
 use super::{DELTA_WINDOWS_MAX, Pair, RESPONSE_BYTES};
@@ -23,7 +23,7 @@ use super::{DELTA_WINDOWS_MAX, Pair, RESPONSE_BYTES};
 const KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
 
 /// How often old deltas, and those of deleted layers, are removed.
-const TRIM_EVERY: Duration = Duration::from_secs(10 * 60);
+pub(super) const TRIM_EVERY: Duration = Duration::from_secs(10 * 60);
 
 /// The extension of [`Stage::Pushed`].
 const PUSHED: &str = ".pushed";
@@ -275,11 +275,11 @@ impl Evictable for DeltaCache {
 
 /// Removes the unfinished files of an earlier run. Then regularly removes old files, and deltas whose target layer is
 /// gone.
-pub(crate) async fn trim(local: Weak<LocalStorage>, cache: Arc<DeltaCache>, stopping: Shutdown) {
+pub(crate) async fn trim(local: Weak<LocalStorage>, cache: Arc<DeltaCache>, mut worker: Worker) {
     cache.remove_if(|file| !file.is_complete()).await;
     let clock = &cache.runtime.clock;
-    while let Some(local) = local.upgrade()
-        && !stopping.is_requested()
+    while worker.next_round().await
+        && let Some(local) = local.upgrade()
     {
         let is_gone = |target: Digest| {
             local
@@ -289,7 +289,5 @@ pub(crate) async fn trim(local: Weak<LocalStorage>, cache: Arc<DeltaCache>, stop
         let is_old = |file: &CacheFile| file.written_ms + KEPT_MS < clock.unix_ms();
         let is_useless = |file: &CacheFile| !file.has_suffix(PUSHED) && file.target().is_none_or(is_gone);
         cache.remove_if(|file| file.is_complete() && (is_old(file) || is_useless(file))).await;
-        drop(local);
-        futures_util::future::select(clock.sleep(TRIM_EVERY), std::pin::pin!(stopping.requested())).await;
     }
 }

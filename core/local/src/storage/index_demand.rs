@@ -50,9 +50,11 @@ impl IndexDemand {
     /// Writes the row after the first [`IndexDemand::note`].
     pub async fn store(&self, local: &LocalStorage) {
         self.noted.notified().await;
-        while let Err(error) = write(local).await {
-            tracing::debug!(%error, "storing that images are started lazily failed; retrying");
-            local.runtime.clock.sleep(RETRY_AFTER).await;
+        let mut worker = local.worker("storing that images are started lazily", RETRY_AFTER);
+        while worker.next_round().await
+            && let Err(error) = write(local).await
+        {
+            worker.record(&local.ignoring_outage(Err(error)));
         }
     }
 }

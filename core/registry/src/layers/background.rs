@@ -63,17 +63,16 @@ impl Indexer {
         }
         let mut waiting = VecDeque::new();
         let has_soci = || !self.local.settings().index.soci.is_empty();
-        while self.local.settings().index.background != Some(false) || has_soci() {
-            self.local.runtime.clock.sleep(POLL).await;
+        let may_index = || self.local.settings().index.background != Some(false) || has_soci();
+        let mut worker = self.local.worker("indexing new images", POLL).first_after(POLL);
+        while may_index() && worker.next_round().await {
             self.local.pushed.close_expired();
             // While nobody needs indexes, leave the ledger's events unread. The first mount then triggers the indexing
             // of all images that arrived since the node started.
             if !self.local.index_demand.is_met_in_background(&self.local) && !has_soci() {
                 continue;
             }
-            if let Err(error) = self.find_new_images(&mut events, &mut waiting).await {
-                tracing::debug!(%error, "listing new images to index failed; retrying");
-            }
+            worker.record(&self.local.ignoring_outage(self.find_new_images(&mut events, &mut waiting).await));
             let mut done = HashSet::new();
             for mut image in std::mem::take(&mut waiting) {
                 self.index_image(&mut image, &mut done).await;

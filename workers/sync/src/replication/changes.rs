@@ -9,7 +9,7 @@ use dockless_meta::{EventFollower, ImageChange, LedgerError, Origin, View};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Topology, Workers};
 use dockless_registry::{Error, signature_subject};
-use dockless_runtime::{async_trait, timeout};
+use dockless_runtime::{Worker, async_trait, timeout};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -57,7 +57,8 @@ pub(super) async fn follow(replication: Arc<Replication>) {
     let (ledger, clock) = (&replication.ledger, &*replication.runtime.clock);
     let (mut applied, mut after, mut unsent) = (ledger.applied(), None, BTreeMap::<String, Names>::new());
     let (mut sweep_at, mut unused) = (clock.monotonic() + SWEEP_EVERY, BTreeSet::new());
-    while ledger.check() != Err(LedgerError::Stopped) {
+    let mut worker = Worker::every(&replication.runtime, "following changes for replication", CHECK_EVERY);
+    while worker.next_round_or(applied.changed()).await && ledger.check() != Err(LedgerError::Stopped) {
         applied.mark_unchanged();
         // Read first: a rule that starts afterwards compares all tags up to here itself.
         let position = ledger.view().ok().map(|view| EventFollower::after(view.index()));
@@ -88,9 +89,6 @@ pub(super) async fn follow(replication: Arc<Replication>) {
             }
         }
         clock.sleep(if is_idle { CHECK_EVERY } else { READ_EVERY }).await;
-        if !is_idle {
-            let _elapsed = timeout(clock, CHECK_EVERY, applied.changed()).await;
-        }
     }
 }
 

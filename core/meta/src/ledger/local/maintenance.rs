@@ -6,8 +6,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use dockless_runtime::{Job, ProblemKind, Shutdown};
+use dockless_runtime::{Backoff, Job, ProblemKind, Shutdown, Worker};
 
 use super::recovery;
 use super::shared::{SNAPSHOTS, Shared};
@@ -59,17 +60,14 @@ pub(super) async fn checkpoints(shared: Arc<Shared>, ending: Shutdown) {
 
 /// Writes a snapshot at regular intervals if there were changes, until the ledger ends. If `is_due`, the first snapshot
 /// is written immediately.
-pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut is_due: bool) {
-    let reporter = shared.runtime.reporter();
-    loop {
-        if !is_due {
-            tokio::select! {
-                biased;
-                () = ending.requested() => return,
-                () = shared.runtime.clock.sleep(shared.settings.snapshot_every) => {}
-            }
-        }
-        is_due = false;
+pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, is_due: bool) {
+    let every = shared.settings.snapshot_every;
+    let mut rounds = Worker::every(&shared.runtime, JOB, every)
+        .first_after(if is_due { Duration::ZERO } else { every })
+        .retrying(Backoff::new(every, every))
+        .reporting(&NO_SNAPSHOT)
+        .until(ending.clone());
+    while rounds.next_round().await {
         let job = shared.runtime.job(JOB);
         let worker = shared.clone();
         let worker_job = job.clone();
@@ -78,11 +76,10 @@ pub(super) async fn snapshots(shared: Arc<Shared>, ending: Shutdown, mut is_due:
             written = shared.runtime.blocking("ledger-snapshot", move || snapshot_for(&worker, &worker_job)) => written,
             () = ending.requested() => return job.cancel(),
         };
-        let outcome = match written {
-            Ok(result) => result.map_err(|error| error.to_string()),
-            Err(task_error) => Err(task_error.to_string()),
-        };
-        reporter.record(&NO_SNAPSHOT, &outcome);
+        match written {
+            Ok(result) => rounds.record(&result),
+            lost => rounds.record(&lost),
+        }
     }
 }
 
