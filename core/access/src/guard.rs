@@ -307,12 +307,11 @@ impl Guard {
         let unavailable_if_unreadable = self.accounts.postpone_if_unreadable();
         let caller = self.known(user, claims.via.as_deref()).await?;
         // A token carries a fingerprint (a keyed hash) of its user's credential, so a new password revokes the token.
-        // Nodes that share a key accept each other's access tokens even without a matching fingerprint, because older
-        // nodes add none, and another node's password file may have different salts.
+        // Nodes that share a key accept each other's access tokens even without a matching fingerprint, because
+        // another node's password file may have different salts.
         let may_be_from_another_node = || {
             let unchanged = |file: &Arc<Passwords>| file.is_unchanged_since(user, claims.iat);
-            claims.purpose == Purpose::Access
-                && (claims.password.is_none() || self.passwords.as_ref().is_some_and(unchanged))
+            claims.purpose == Purpose::Access && self.passwords.as_ref().is_some_and(unchanged)
         };
         let proof = caller.origin.proof.as_deref();
         let is_valid = proof.is_some_and(|proof| self.signer.has_fingerprint(claims, proof.as_bytes()))

@@ -62,7 +62,7 @@ impl Holders {
     }
 
     /// Sends a request to a member's handler for `kind`, with `limit` as the timeout. Returns `None` if the member
-    /// refuses, for example because it runs an earlier release without that handler.
+    /// refuses, for example because it does not share the repository.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         member: &str,

@@ -104,13 +104,6 @@ impl Workers {
         worker.id == self.own.id
     }
 
-    /// Whether the leader runs an earlier release, which announces no offers. Such a leader scans images and delivers
-    /// webhooks itself, regardless of the other members.
-    #[must_use]
-    pub fn has_earlier_leader(&self) -> bool {
-        self.others.iter().any(|worker| worker.rank == Rank::Leader && worker.offers.is_none())
-    }
-
     /// Whether the offers of all members are known, except those of caches.
     #[must_use]
     pub fn knows_all_offers(&self) -> bool {
@@ -121,7 +114,7 @@ impl Workers {
 /// Why another member did not handle a request.
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
-    /// The member runs an earlier release, or does not share the repository with this node.
+    /// The member does not know the request, or does not share the repository with this node.
     #[error("the member does not take such requests")]
     Refused,
     /// The request failed, but a later attempt may succeed.

@@ -27,8 +27,7 @@ pub use record::{
 pub use summary::{ScanRow, ScanSummary};
 pub use vulnerability::{Counts, Severity, Vulnerability};
 
-/// The row of the ledger (the metadata database) with the seal key that this ledger created. Members of a cluster that
-/// run the previous release read only this row.
+/// The row of the ledger (the metadata database) with the seal key that this ledger created.
 pub(crate) const KEY_ROW: &str = dockless_meta::RowKind::ScanKey.prefix();
 
 /// The purpose (a label in the row name) of the seal keys that members share with each other.

@@ -56,7 +56,7 @@ impl Doubt {
         }
     }
 
-    /// The words for people, which also are the text of the `Warning` header. Mirrors that run an earlier release
+    /// The words for people, which also are the text of the `Warning` header. Mirrors that run 0.4.0
     /// search the header for "this is the previous one".
     #[must_use]
     pub fn describe(self) -> &'static str {

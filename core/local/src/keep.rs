@@ -27,7 +27,7 @@ pub struct Retention {
 
 impl Retention {
     /// The form of the rule that the members of a cluster compare. A rule without `untagged_for` has the same form as
-    /// in earlier releases, so that they can compare it too.
+    /// in 0.4.0, so that its members can compare it too.
     #[must_use]
     pub fn comparable(&self) -> Value {
         let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = &self.keep;

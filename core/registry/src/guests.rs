@@ -69,7 +69,6 @@ pub struct GuestStatus {
     /// The number of other guests that it reaches.
     pub guests: usize,
     /// The addresses on which it listens. Commands use the login for one of them.
-    #[serde(default)]
     pub listeners: Vec<String>,
 }
 

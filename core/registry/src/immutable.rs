@@ -1,11 +1,11 @@
 //! Enforces immutable tags in a swarm, where the latest change of a tag or manifest would otherwise win.
 //!
 //! A new tag needs the [`votes`] of a majority, so members with the rule never give it different images. The rest of
-//! this module deals with members that lack the rule or run an earlier release.
+//! this module deals with members that lack the rule or run 0.4.0.
 //!
 //! A member that has an immutability rule for a tag does not merge a change that moves or deletes the tag. Instead, the
-//! member writes a newer change that sets the tag back (a *restoration*). Members that lack the rule or run an earlier
-//! release merge the restoration like any other change. [`decision`] says which of two changes wins, [`conflicts`]
+//! member writes a newer change that sets the tag back (a *restoration*). Members that lack the rule or run 0.4.0
+//! merge the restoration like any other change. [`decision`] says which of two changes wins, [`conflicts`]
 //! records the result, and [`rule_ages`] helps to recognise changes that are older than a rule.
 //!
 //! A *swarm* is a group of nodes (*members*) that each keep their own metadata and exchange changes. The changes are
@@ -47,7 +47,7 @@ pub struct Attestation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<Digest>,
     /// Whether the sender took the push itself, and had the rule at that time. Any other push may have had no votes.
-    /// Earlier releases do not send this field.
+    /// 0.4.0 does not send this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_under_rule: bool,
 }

@@ -37,7 +37,6 @@ struct PruneUntagged {
     unused_for: Duration,
     dry_run: bool,
     /// Manifests that some member has just pruned. They are taken out of the bin first.
-    #[serde(default)]
     pruned: BTreeSet<Digest>,
 }
 
@@ -122,7 +121,7 @@ impl RetentionRules {
             // No holder handled the request. `of` lists holders only if this node has no replica to prune itself.
             if !self.holders.of(repository).await.is_empty() {
                 return Err(Error::Unavailable(format!(
-                    "the members with a replica of {repository} run an earlier release: prune on one of them"
+                    "the members with a replica of {repository} refuse the request: prune on one of them"
                 )));
             }
             self.fetcher.names.refresh_list(repository).await?;

@@ -36,7 +36,7 @@ impl Plan {
 
     /// Whether this node may have to run a scan, or to ask for one.
     pub(crate) fn is_active(&self) -> bool {
-        !self.scans.is_empty() && self.workers.is_settled && !self.workers.has_earlier_leader()
+        !self.scans.is_empty() && self.workers.is_settled
     }
 
     pub(crate) fn shortest_interval(&self) -> Option<Duration> {

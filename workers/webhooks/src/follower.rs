@@ -129,9 +129,8 @@ impl Follower {
         let is_active = if workers.topology == Topology::Cluster {
             let ranked = workers.ranked(&self.job, |one| self.is_offered_by(one));
             let is_chosen = ranked.first().is_some_and(|first| workers.is_own(first));
-            let is_active = is_chosen && workers.is_settled && !workers.has_earlier_leader();
             workers.others.clear();
-            is_active
+            is_chosen && workers.is_settled
         } else {
             workers.all().any(|one| self.is_offered_by(one))
         };
@@ -232,7 +231,7 @@ impl Follower {
             let request = Request::Progress { job: self.job.clone(), id: change.id.clone() };
             let asking = webhooks.jobs.request(&member, request.about(&change.repository));
             let progress = match timeout(&**clock, TAKE_OVER_AFTER / 3, asking).await {
-                // An earlier release passes on nothing.
+                // A member that refuses passes on nothing.
                 Ok(Err(JobError::Refused)) => return Ok(true),
                 Ok(Ok(answer)) => DeliveryState::deserialize(answer).unwrap_or(DeliveryState::Unknown),
                 _ => DeliveryState::Unknown,
@@ -284,7 +283,7 @@ impl Follower {
         }
     }
 
-    /// The cursors under which the position may be stored: by URL, as earlier releases do, and by job. The first counts.
+    /// The cursors under which the position may be stored: by URL, if this node knows it, and by job. The first counts.
     fn cursors(&mut self) -> Vec<WebhookCursor> {
         if self.url.is_none() {
             self.url = self.webhooks.receivers(&self.job).first().map(|one| one.settings.url.clone());

@@ -26,9 +26,7 @@ pub(crate) struct Change {
     pub(crate) digest: Option<Digest>,
     /// Media type and size, if the manifest still exists.
     manifest: Option<(String, u64)>,
-    #[serde(default)]
     request: Request,
-    #[serde(default)]
     actor: Actor,
 }
 

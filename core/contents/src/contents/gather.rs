@@ -141,7 +141,7 @@ impl Contents {
         let mut repositories = of_members.clone();
         // The tags of this member's own repositories may be outdated.
         repositories.extend(self.pushed_repositories(&self.local.view()?)?);
-        // Members of earlier releases answer no survey, but are part of the catalog.
+        // Members of 0.4.0 answer no survey, but are part of the catalog.
         if !has_all_answers && let Ok(catalog) = self.repositories().await {
             repositories.extend(
                 catalog.with_gap().0.into_iter().filter(|name| !self.fetcher.sources.is_mirrored(name)),

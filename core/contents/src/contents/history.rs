@@ -199,7 +199,7 @@ impl Contents {
                     .holders
                     .ask::<Vec<TaggedImage>>(&member, (KIND, json!(tag)), repository, ANSWER_WITHIN)
                     .await;
-                // A member that runs an earlier release keeps no history, so treat its missing answer as an empty list.
+                // A member that refuses does not share the repository, so it has no history of it to tell.
                 (member, answer.ok().map(Option::unwrap_or_default))
             };
             let mut answers = stream::iter(members).map(ask).buffer_unordered(MEMBERS_AT_ONCE);

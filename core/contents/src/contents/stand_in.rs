@@ -138,8 +138,7 @@ impl Contents {
         let mut latest = None;
         for candidate in answers.into_iter().flatten().chain([Some(local_candidate)]) {
             match candidate {
-                // `None` comes from a member that runs an earlier release. It cannot answer, but may have the newest
-                // image.
+                // A member that refuses may have the newest image.
                 None | Some(Candidate::Newest) => return Ok(None),
                 Some(Candidate::Earlier(until_ms, image)) => latest = latest.max(Some((until_ms, image))),
                 Some(Candidate::Nothing) => {}

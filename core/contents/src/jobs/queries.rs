@@ -33,7 +33,7 @@ pub(super) type Handlers = Mutex<BTreeMap<&'static str, Weak<dyn QueryHandler>>>
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Unanswered {
     /// The member cannot answer this query, so a retry is pointless.
-    #[error("it runs an earlier release, or does not share the accounts")]
+    #[error("it does not know this query, or does not share the accounts")]
     Unsupported,
     /// The member is unreachable or too slow, or its handler has failed.
     #[error("it does not answer")]

@@ -83,8 +83,7 @@ impl ScanResults {
                     scans => scans?,
                 };
                 let mut names = configured.clone();
-                // Also list the scans that have results: the member with the scanner may be away, or run an earlier
-                // release.
+                // Also list the scans that have results: the member with the scanner may be away.
                 if names.is_empty() || !workers.knows_all_offers() {
                     names.extend(scans.results.iter().map(|(_, result)| result.name.clone()));
                 }

@@ -63,7 +63,7 @@ pub trait UsePeers: Send + Sync {
     /// each of them only once.
     ///
     /// # Errors
-    /// A member is unreachable or too old to answer.
+    /// A member is unreachable.
     async fn gather(
         &self,
         repository: &RepositoryName,
@@ -73,7 +73,7 @@ pub trait UsePeers: Send + Sync {
 
 /// A member has not reported its uses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the member {member} is unreachable or runs an older release")]
+#[error("the member {member} is unreachable")]
 pub struct UsesUnavailable {
     /// Its name.
     pub member: String,
