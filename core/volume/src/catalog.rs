@@ -189,7 +189,7 @@ pub(crate) enum Command {
         /// The version of the base from which the new base was made.
         ///
         /// That base must still be current, because the two bases share files, and members keep those files only while
-        /// the old base is current. Earlier releases ignore this field and [`Base::merges`].
+        /// the old base is current. `None` in stored commands, and from 0.4.0 if it writes no patches.
         #[serde(default)]
         after: Option<(u64, u64)>,
     },
@@ -247,8 +247,7 @@ pub(crate) struct Catalog {
     /// to. Earlier releases did not keep them.
     #[serde(default)]
     pub(crate) keeps_files: bool,
-    /// Whether any checkpoint so far may have contained patches. From then on, all members must be able to read
-    /// patches.
+    /// Whether any checkpoint so far may have contained patches. Only 0.4.0 acts on it.
     #[serde(default)]
     pub(crate) has_patches: bool,
 }

@@ -19,7 +19,6 @@ use dockless_runtime::disk::{create_dir_durable, remove_tree};
 use dockless_runtime::entropy::hex_id;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-pub(crate) use self::draft::Policy;
 use self::draft::{Allowance, Draft};
 use crate::api::BLOCK_BYTES;
 use crate::catalog::{CatalogEntry, Tail};
@@ -42,7 +41,9 @@ const STEPS_PER_DISK: u64 = 4;
 
 /// What one compaction does besides storing the log.
 pub(crate) struct Step {
-    pub(crate) policy: Policy,
+    /// Whether the disk is nearly full. Patched chunks are then rewritten, because both a patch and the blocks that it
+    /// hides take space.
+    pub(crate) must_save_space: bool,
     /// The bytes that the step may copy from older files.
     pub(crate) allowance: u64,
     /// The pages whose patches the step merges, even if the log does not change them.
@@ -91,14 +92,8 @@ impl Writer<'_> {
         Ok(stored)
     }
 
-    /// Rewrites chunks. A chunk that is lost or does not fit on the disk keeps its changes as patches, if the policy
-    /// allows patches.
-    async fn rewrite(
-        &self,
-        draft: &mut Draft,
-        chunks: Vec<u32>,
-        policy: Policy,
-    ) -> Result<Vec<ChunkId>, Error> {
+    /// Rewrites chunks. A chunk that is lost or does not fit on the disk keeps its changes as patches.
+    async fn rewrite(&self, draft: &mut Draft, chunks: Vec<u32>) -> Vec<ChunkId> {
         let blocks = |chunk: &u32| chunk * CHUNK_BLOCKS..(chunk + 1) * CHUNK_BLOCKS;
         let writing: Vec<_> = chunks.iter().map(|chunk| self.store(vec![blocks(chunk)])).collect();
         let mut writing = stream::iter(writing).buffered(CHUNKS_AT_ONCE);
@@ -109,13 +104,12 @@ impl Writer<'_> {
                     draft.set_chunk(chunk, file);
                     new.extend(file.map(|(id, _)| id));
                 }
-                Err(error) if policy == Policy::WholeChunks => return Err(error),
                 Err(error) => {
                     tracing::debug!(%error, "cannot rewrite a chunk, so its changes become patches")
                 }
             }
         }
-        Ok(new)
+        new
     }
 
     /// Puts blocks into new packs.
@@ -135,27 +129,18 @@ impl Writer<'_> {
 }
 
 impl Storage {
-    /// The policy that all members understand: [`Policy::Patch`] if all can read patches, or if patches exist already.
-    pub(crate) fn common_policy(&self) -> Policy {
-        let has_patches = self.state.borrow().catalog().has_patches;
-        let may_patch = has_patches || self.replicas().is_none_or(|replicas| replicas.all_read_patches());
-        if may_patch { Policy::Patch } else { Policy::WholeChunks }
-    }
-
     /// Plans the next compaction step of a lease holder, limited by the free space on its disk.
     pub(crate) async fn next_step(&self, old: &Root, mut unmerged: BTreeSet<u32>) -> Result<Step, Error> {
         let budget = self.runtime.budget.clone();
         let measure = move || (budget.available(Priority::Volume), budget.available(Priority::Compaction));
         let (for_growth, for_compaction) = self.runtime.blocking("volumes-space", measure).await?;
         let usual = self.settings.compact_bytes / 2;
-        let mut policy = self.common_policy();
-        // The disk is nearly full, so merge the patches of all pages to free space.
-        if policy == Policy::Patch && for_growth < usual {
-            policy = Policy::SaveSpace;
+        let must_save_space = for_growth < usual;
+        if must_save_space {
             unmerged.extend(old.pages.iter().map(|(number, _)| *number));
         }
         let allowance = usual.max(old.used / STEPS_PER_VOLUME).min(for_compaction / STEPS_PER_DISK);
-        Ok(Step { policy, allowance, unmerged })
+        Ok(Step { must_save_space, allowance, unmerged })
     }
 
     /// Writes the files of a root that has the content of `old` with `newer` over it. The caller has pinned `old`.
@@ -165,7 +150,7 @@ impl Storage {
         newer: &Extents,
         step: Step,
     ) -> Result<Compacted, Error> {
-        let Step { policy, allowance, unmerged: mut page_numbers } = step;
+        let Step { must_save_space, allowance, unmerged: mut page_numbers } = step;
         let pin = self.store.pin(Root::default(), Vec::new());
         let writer = Writer { storage: self, old: Arc::new(old.clone()), newer, pin: pin.clone() };
         let mut pages = BTreeMap::from_iter(old.pages.clone());
@@ -192,8 +177,8 @@ impl Storage {
                 self.runtime.blocking("volumes-plan", move || Draft::new(number, &page, &extents)).await?;
 
             // Rewrite the chunks that are worth it, and put the other changed blocks into packs.
-            let chunks = draft.chunks_to_rewrite(policy, &mut allowance);
-            new.extend(writer.rewrite(&mut draft, chunks, policy).await?);
+            let chunks = draft.chunks_to_rewrite(must_save_space, &mut allowance);
+            new.extend(writer.rewrite(&mut draft, chunks).await);
             let mut emptied = Vec::new();
             for (pack, (id, _)) in draft.packs_to_empty(&mut allowance) {
                 // Skip a pack that cannot be read, because a lost pack must not stop the compaction of other blocks.
@@ -262,7 +247,7 @@ impl Storage {
     /// pinned the old root and the tail.
     pub(crate) async fn compact_tail(self: &Arc<Self>, entry: &CatalogEntry) -> Result<Compacted, Error> {
         let base = entry.base.sequence;
-        let step = Step { policy: self.common_policy(), allowance: 0, unmerged: BTreeSet::new() };
+        let step = Step { must_save_space: false, allowance: 0, unmerged: BTreeSet::new() };
         if entry.tail.end == base {
             return self.compact(&entry.base.root, &Extents::default(), step).await;
         }

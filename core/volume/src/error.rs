@@ -40,8 +40,7 @@ pub enum Error {
     /// The disk is full or a quota is used up. Nothing was written.
     #[error("{0}")]
     Full(String),
-    /// The operation is not possible with this node's setup: the node is read-only, in a swarm, or in a cluster with
-    /// older members.
+    /// The operation is not possible with this node's setup: the node is read-only, or in a swarm.
     #[error("{0}")]
     Unsupported(String),
     /// The operation may work later: there is no quorum, or the node is stopping. The requested change may still take

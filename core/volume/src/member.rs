@@ -15,7 +15,6 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::catalog::{Catalog, CatalogEntry, Command, Outcome};
 use crate::chunk::ChunkId;
-use crate::compaction::Policy;
 use crate::engine::Engine;
 use crate::envelope;
 use crate::error::Error;
@@ -87,12 +86,6 @@ impl Engine {
     #[must_use]
     pub fn has_volumes(&self) -> bool {
         !self.storage.state.borrow().catalog().volumes.is_empty()
-    }
-
-    /// Whether compaction writes patches (sparse changes over a chunk), so that a new member must be able to read them.
-    #[must_use]
-    pub fn writes_patches(&self) -> bool {
-        self.storage.common_policy() != Policy::WholeChunks
     }
 
     /// The number of files that this member still has to copy.

@@ -11,7 +11,7 @@
 //! pack:  bytes u32 | SHA-256
 //! patch: first block u32 | pack u16, or 65535 for zeros | first position in the pack u8 | further blocks u8
 //! ```
-//! A page without patches has the `DKP1` form, which all releases can read.
+//! A page without patches has the `DKP1` form.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

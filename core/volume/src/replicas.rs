@@ -17,10 +17,6 @@ pub trait Replicas: Send + Sync {
     /// The member id of this node.
     fn member(&self) -> u64;
 
-    /// Whether all members are known to support patches (sparse changes over a data file): they can read patches, and
-    /// can apply the commands that merge patches into those files.
-    fn all_read_patches(&self) -> bool;
-
     /// Whether the cluster is known to have a catalog, which it gets with its first volume.
     fn has_catalog(&self) -> bool;
 

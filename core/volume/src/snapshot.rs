@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 
 use crate::catalog::Command;
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
-use crate::compaction::Policy;
 use crate::engine::{Engine, Export};
 use crate::error::Error;
 use crate::name::VolumeName;
@@ -296,12 +295,6 @@ impl Engine {
         for (_, id) in source.root.pages.iter().copied() {
             self.import_file(source, id, &pin).await?;
             let page = storage.with_files(move |store| store.page(id)).await?;
-            if !page.patches.is_empty() && storage.common_policy() == Policy::WholeChunks {
-                return Err(Error::Unsupported(format!(
-                    "a member of the cluster runs a release that cannot read {}: upgrade all members first",
-                    source.name
-                )));
-            }
             let copying: Vec<_> = page.files().map(|file| self.import_file(source, file, &pin)).collect();
             stream::iter(copying).buffer_unordered(BLOBS_AT_ONCE).try_collect::<()>().await?;
             files.extend(page.files().chain([id]));

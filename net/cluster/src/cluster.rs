@@ -615,11 +615,9 @@ impl Cluster {
             Err(error) => return Err(ClusterError::Unreachable(error.to_string())),
         };
         check_may_enter(&self.ledger().view()?, Role::Joiner)?;
+        let name = seen.announcement.as_ref().map_or("in the token", |announced| &announced.node.name);
+        Profile::check(seen.profile(), name).map_err(|why| ClusterError::Refused(why.into()))?;
         let probe = Request::Probe { node: self.node(identity), versions: Versions::OWN };
-        // Skip the probe, in which the member dials this node, if the member's release is too old to understand it.
-        if seen.versions().messages < probe.version() {
-            return Ok(());
-        }
         let channel = SecureChannel::new(&identity.token.secret, &identity.key(), PROTOCOL)?;
         let probing = Box::pin(peers.execute_on(&inviting, &probe, PROBE_MAX));
         self.while_greeting(&channel, probing).await?.map_err(ClusterError::Refused)
@@ -792,7 +790,7 @@ impl Cluster {
     pub fn status(&self) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(async move {
             let Some(member) = self.member() else { return ClusterStatus::default() };
-            let problems = member.survey.problems();
+            let problems = member.survey.all_problems();
             if member.exclusion() == Some(Exclusion::Removed) {
                 return ClusterStatus { problems, ..ClusterStatus::default() };
             }
@@ -825,7 +823,7 @@ impl Cluster {
                         if is_behind { seen.missing.max(1) } else { seen.missing }
                     }),
                     following: Some(seen.is_some_and(|seen| seen.writable)),
-                    release: seen.and_then(|seen| Some(seen.announcement.as_ref()?.profile.release.clone())),
+                    release: seen.and_then(|seen| Some(seen.profile()?.release.clone())),
                     addresses: node.addresses.clone(),
                 }
             };

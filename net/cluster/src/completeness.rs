@@ -19,8 +19,7 @@ use crate::message::{self, Answer, REPORT_EVERY, Request};
 /// The name of the jobs that check the blobs before a removal, or wait for such a check.
 pub const REMOVAL_JOB: &str = "check before the removal of a member";
 
-/// How long a member may send neither a report nor its answer. Members with an earlier release send no progress
-/// reports.
+/// How long a member may send neither a report nor its answer.
 const SILENCE_MAX: Duration = Duration::from_secs(52);
 
 /// How long a check may go without finding or copying a blob. A request to object storage is retried for a minute, and
@@ -59,18 +58,10 @@ impl BlobCopies {
 
     /// Fails unless a member confirms that it holds every blob of the raft log entries up to `applied`.
     async fn confirm_complete(&self, id: u64, node: &Node, applied: u64) -> Result<(), MemberError> {
-        let request = Request::HoldAll { applied, reports: true };
         if id == self.member.id {
             return self.hold_all().await;
         }
-        if self.member.understands(id, &request) {
-            return self.execute_with_reports(node, &request).await;
-        }
-        // An earlier release cannot run the check, so rely on the status that the member reports.
-        match self.member.status_of(node).await {
-            Some(seen) if seen.applied >= applied && seen.missing == 0 => Ok(()),
-            _ => Err(MemberError::NotReady("it is away, or still copies blobs")),
-        }
+        self.execute_with_reports(node, &Request::HoldAll { applied, reports: true }).await
     }
 
     /// Sends a request, and waits for as long as the node reports that its check goes on.
@@ -105,14 +96,8 @@ impl BlobCopies {
         }
     }
 
-    /// Runs the work of a request, and meanwhile reports the progress of the check to `sender`, the node that sent the
-    /// request. With `None`, sends no reports.
-    pub(crate) async fn reporting<T>(
-        &self,
-        sender: Option<&mut PeerStream>,
-        mut work: BoxFuture<'_, T>,
-    ) -> T {
-        let Some(stream) = sender else { return work.await };
+    /// Runs the work of a request, and meanwhile reports the progress of the check to its sender.
+    pub(crate) async fn reporting<T>(&self, stream: &mut PeerStream, mut work: BoxFuture<'_, T>) -> T {
         loop {
             if let Ok(done) = timeout(&*self.member.runtime.clock, REPORT_EVERY, &mut work).await {
                 return done;

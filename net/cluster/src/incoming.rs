@@ -41,20 +41,20 @@ fn received(disk: &dyn Disk, directory: &Path, id: u64) -> u64 {
     }
 }
 
-/// Opens the file for the snapshot that ends at the log entry `index`. A `transfer` with an offset above 0 resumes the
+/// Opens the file for the snapshot that ends at the log entry `index`. A transfer with an offset above 0 resumes the
 /// existing file. Otherwise the files of earlier attempts are removed.
 fn open(
     disk: &dyn Disk,
     directory: &Path,
     index: u64,
-    transfer: Option<Transfer>,
+    Transfer { id, offset }: Transfer,
 ) -> io::Result<Arc<dyn DiskFile>> {
     let path = snapshot::path_of(directory, index);
-    let Some(Transfer { id, offset: offset @ 1.. }) = transfer else {
+    if offset == 0 {
         remove_tree(disk, directory)?;
         create_dir_durable(disk, directory)?;
         return disk.open(&path, OpenMode::CreateNewPrivate);
-    };
+    }
     match disk.open(&path, OpenMode::ReadWrite) {
         Ok(file) if received(disk, directory, id) >= offset && file.stat()?.size >= offset => Ok(file),
         _ => {
@@ -72,16 +72,14 @@ impl Responder {
         self.in_snapshots(move |disk, directory| Ok(received(disk, directory, id))).await
     }
 
-    /// Receives the leader's snapshot and installs it. With `reports`, tells the leader regularly that the installation
-    /// is advancing.
+    /// Receives the leader's snapshot and installs it. Tells the leader regularly that the installation is advancing.
     pub(crate) async fn install(
         &self,
         stream: &mut PeerStream,
         vote: Vote,
         progress: &AppliedLog,
         bytes: u64,
-        reports: bool,
-        transfer: Option<Transfer>,
+        transfer: Transfer,
     ) -> io::Result<Vote> {
         let _guard = self.installing.lock().await;
         let index = progress.applied.map_or(0, |position| position.index);
@@ -99,7 +97,7 @@ impl Responder {
                 break answer;
             }
             let jobs = self.member.runtime.jobs.list();
-            if reports && jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < REPORT_EVERY) {
+            if jobs.iter().any(|job| job.name == Replica::INSTALL_JOB && job.idle < REPORT_EVERY) {
                 // Ignore an error: the snapshot is useful even if its sender is gone.
                 let _ = message::send(stream, &Answer::Installing, &[]).await;
             }
@@ -109,15 +107,15 @@ impl Responder {
         Ok(answer.map_err(io::Error::other)?.vote)
     }
 
-    /// Writes the snapshot, `bytes` long, from `stream` to `file`. With a `transfer`, saves the progress for a resume.
+    /// Writes the snapshot, `bytes` long, from `stream` to `file`. Saves the progress for a resume.
     async fn receive(
         &self,
         stream: &mut PeerStream,
         file: Arc<dyn DiskFile>,
         bytes: u64,
-        transfer: Option<Transfer>,
+        transfer: Transfer,
     ) -> io::Result<()> {
-        let mut offset = transfer.map_or(0, |transfer| transfer.offset);
+        let Transfer { id, mut offset } = transfer;
         let job = self.member.runtime.job(Replica::INSTALL_JOB);
         let mut saved_offset = offset;
         job.begin_step("bytes received", Some(bytes));
@@ -136,9 +134,7 @@ impl Responder {
                 job.advance(length);
             }
             let is_last_piece = read.is_err() || offset == bytes;
-            if let Some(Transfer { id, .. }) = transfer
-                && (is_last_piece || offset - saved_offset >= SAVED_EVERY)
-            {
+            if is_last_piece || offset - saved_offset >= SAVED_EVERY {
                 let file = file.clone();
                 let record = to_json(&Transfer { id, offset });
                 let save = move |disk: &dyn Disk, directory: &Path| {

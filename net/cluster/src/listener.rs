@@ -10,6 +10,7 @@ use dockless_store::shared_uploads::UploadRequest;
 use dockless_transport::{PeerStream, Secret, SecureChannel};
 use tokio::sync::Semaphore;
 
+use crate::entry::from_json;
 use crate::member::Member;
 use crate::message::{self, Answer, Request};
 
@@ -70,9 +71,18 @@ pub(crate) async fn answer_all(
     mut stream: PeerStream,
 ) -> io::Result<()> {
     loop {
-        let (request, parts) = message::receive(&mut stream).await?;
+        let (header, parts) = message::receive_undecoded(&mut stream).await?;
         if !member.keyring.accepts(secret) {
             return Ok(());
+        }
+        // Both refusals end the connection, because further bytes may follow the request.
+        let Ok(request) = from_json(&header, "message") else {
+            return message::send(&mut stream, &Answer::Unsupported, &[]).await;
+        };
+        if !matches!(request, Request::Look { .. })
+            && let Err(why) = member.peers.check_release(key)
+        {
+            return message::send(&mut stream, &Answer::Refused { why: why.to_string() }, &[]).await;
         }
         match request {
             Request::Read { digest, offset } => {

@@ -3,6 +3,7 @@
 use std::io;
 
 use dockless_meta::LedgerError;
+use dockless_transport::Incompatible;
 
 use crate::entry::FormatError;
 use crate::message::Answer;
@@ -37,14 +38,12 @@ pub enum MemberError {
     /// The named member is needed, but does not respond.
     #[error("{0} does not answer: start it, or remove it")]
     MemberDown(String),
-    /// A member must be upgraded first.
-    #[error("{what} a newer release on {member}: upgrade all members first")]
-    Outdated {
-        /// The feature with its verb, such as "volumes need".
-        what: &'static str,
-        /// The name of the member.
-        member: String,
-    },
+    /// The named member cannot apply a record.
+    #[error("this change needs a newer release on {0}: upgrade all members first")]
+    Outdated(String),
+    /// The releases of the two nodes do not work together.
+    #[error(transparent)]
+    Incompatible(#[from] Incompatible),
     /// The named member has later changes, so a recovery from a lost quorum should run there.
     #[error("{0} has later changes: run the command there")]
     LaterChanges(String),
@@ -112,6 +111,7 @@ impl MemberError {
     pub(crate) fn unexpected(answer: Answer) -> Self {
         match answer {
             Answer::Refused { why } => Self::Refused(why),
+            Answer::Unsupported => Self::Protocol("another node does not support the request: upgrade it"),
             _ => Self::Protocol("another node sent an unexpected response"),
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_runtime::timeout;
+use dockless_transport::Incompatible;
 use futures_util::FutureExt as _;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -14,8 +15,8 @@ use crate::completeness::SLOW;
 use crate::copies::BlobCopies;
 use crate::entry::{Members, Node};
 use crate::member_error::MemberError;
-use crate::message::{Request, VolumeRequest};
-use crate::profile::Versions;
+use crate::message::Request;
+use crate::profile::{Profile, Versions};
 use crate::raft_member::{ANSWERED_WITHIN, RaftMember};
 use crate::survey::Survey;
 use crate::volumes::VolumeRaft;
@@ -89,19 +90,10 @@ impl MemberChanges {
     }
 
     /// Refuses a node that could not apply the records that the log may contain.
-    pub(crate) fn check_joiner(&self, versions: Versions) -> Result<(), MemberError> {
-        let has_volumes = self.volume_raft.has_volume_group()
-            || self.member.volumes.engine().is_some_and(|engine| engine.has_volumes());
-        let knows_volumes = versions.messages >= Request::Volumes(VolumeRequest::Found).version();
-        // Patches are a newer format for changes to volumes. A node with version 0 cannot read them.
-        let lacks_needed_patches = || {
-            versions.volumes == 0 && self.member.volumes.engine().is_none_or(|engine| engine.writes_patches())
-        };
-        let is_too_old = !knows_volumes || lacks_needed_patches();
-        if has_volumes && is_too_old {
-            return Err(MemberError::NotAllowed(
-                "the cluster has volumes, which need a newer release: upgrade the node first",
-            ));
+    pub(crate) fn check_joiner(&self, node: &Node, versions: Versions) -> Result<(), MemberError> {
+        // A probe has only the versions. A joiner that knows of protocols has compared them before it probes.
+        if versions.records < Versions::PREVIOUS.records {
+            return Err(Incompatible::TooOld(node.name.clone()).into());
         }
         if versions.records < self.member.roster.get().records_in_use {
             return Err(MemberError::NotAllowed("the cluster runs a newer release: upgrade the node first"));
@@ -138,16 +130,19 @@ impl MemberChanges {
         // Add the node as a learner, which gets the log but does not vote. A voter only gets its new addresses.
         let seen = self
             .member
-            .status_of(&node)
+            .status_of_any_release(&node)
             .await
             .ok_or_else(|| MemberError::JoinerUnreachable(node.addresses.clone()))?;
-        self.check_joiner(seen.versions())?;
+        Profile::check(seen.profile(), &node.name)?;
+        if let Some(profile) = seen.profile() {
+            self.check_joiner(&node, profile.versions)?;
+        }
         let index =
             self.change_members(ChangeMembers::SetNodes(BTreeMap::from([(id, node.clone())]))).await?;
         if members.is_voter(id) {
             return Ok(());
         }
-        self.survey.note_profile(id, seen.announcement.map(|announcement| announcement.profile));
+        self.survey.note_profile(id, &node, seen.profile());
         tracing::info!(node = node.name, "a node joins the cluster");
         // Wait here until the learner has caught up, because openraft's own wait accepts a learner that lags by
         // thousands of entries, even one that has received none.

@@ -3,8 +3,8 @@
 //! ```text
 //! length u32 | length of the header u32 | header, JSON | parts: length u32 | bytes
 //! ```
-//! Integers are little-endian. Releases ignore fields of the header that they do not know. A new kind of request gets a
-//! new [`Request::version`], and is sent only to members that have announced support for that version.
+//! Integers are little-endian. Releases ignore fields of the header that they do not know. A request that the receiver
+//! does not know gets [`Answer::Unsupported`].
 //!
 //! Terms: the *parts* are the binary attachments of a message. The *ledger* is the registry's metadata. The ledger and
 //! the volumes each have a raft group, and `applied` is the index of an entry in a raft log. A *ticket* is a random
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::PartRequest;
 use dockless_registry::gc::uses::Uses;
-use dockless_registry::{LayerPart, PartRequest};
 use dockless_store::shared_uploads::HeldUpload;
 use dockless_transport::SECRET_BYTES;
 use dockless_volume::{ChunkId, VolumeName};
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::entry::{AppliedLog, Ballot, Node, Position, from_json, to_json};
-use crate::profile::{Announcement, Versions};
+use crate::profile::{Announcement, Profile, Versions};
 use crate::roster::Exclusion;
 
 /// The name of the protocol between the nodes (ALPN).
@@ -50,8 +50,8 @@ pub(crate) enum Request {
     Vote { vote: Ballot, last: Option<Position>, transfer: bool, only_asked: bool },
     /// Raft: install the leader's snapshot, which is `bytes` long.
     ///
-    /// The snapshot follows the message, beginning at the offset in `transfer` if there is one. With `reports`, the
-    /// sender understands [`Answer::Installing`].
+    /// The snapshot follows the message, beginning at the offset in `transfer` if there is one. Without
+    /// `reports`, 0.4.0 sends no [`Answer::Installing`].
     Install {
         vote: Ballot,
         progress: AppliedLog,
@@ -72,14 +72,9 @@ pub(crate) enum Request {
     ProposeAll { term: u64, leader: u64, tickets: Vec<u64> },
     /// Make a node a member. `returns` says that the node was a member when it stopped; it is refused if it was removed
     /// meanwhile.
-    Join {
-        id: u64,
-        node: Node,
-        #[serde(default)]
-        returns: bool,
-    },
-    /// Remove a node from the cluster; with `force`, even if the other members lack blobs. With `reports`, the sender
-    /// understands [`Answer::Checking`].
+    Join { id: u64, node: Node, returns: bool },
+    /// Remove a node from the cluster; with `force`, even if the other members lack blobs. Without `reports`, 0.4.0
+    /// sends no [`Answer::Checking`].
     Remove {
         id: u64,
         force: bool,
@@ -133,38 +128,6 @@ pub(crate) enum Request {
     LayerPart(PartRequest),
     /// Answer a query of [`dockless_registry::jobs::Queries`].
     Query { kind: String, body: serde_json::Value },
-}
-
-impl Request {
-    /// The protocol version that introduced this request.
-    pub(crate) const fn version(&self) -> u8 {
-        match self {
-            Self::Append { .. }
-            | Self::Vote { .. }
-            | Self::Install { .. }
-            | Self::Lead { .. }
-            | Self::Propose { .. }
-            | Self::Join { .. }
-            | Self::Remove { .. }
-            | Self::Leave
-            | Self::Greet
-            | Self::Look { .. }
-            | Self::Follow { .. }
-            | Self::Hold { .. }
-            | Self::Read { .. }
-            | Self::FindUpload { .. }
-            | Self::WriteUpload { .. }
-            | Self::ReadUpload { .. }
-            | Self::CancelUpload { .. } => 1,
-            Self::Probe { .. } | Self::HoldAll { .. } | Self::Rotate { .. } | Self::Uses { .. } => 2,
-            Self::ProposeAll { .. }
-            | Self::Has { .. }
-            | Self::LayerPart(PartRequest { part: LayerPart::PreparedIndex { .. }, .. }) => 4,
-            Self::Volumes(_) | Self::LayerPart(_) => 3,
-            Self::Wanted { .. } | Self::Received { .. } => 5,
-            Self::Query { .. } => 6,
-        }
-    }
 }
 
 /// A request about volumes.
@@ -244,6 +207,8 @@ pub(crate) enum Answer {
     LeaseLost,
     /// The request is done.
     Done,
+    /// The receiver does not know the request.
+    Unsupported,
     /// The request failed, for this reason.
     Refused {
         why: String,
@@ -273,8 +238,10 @@ pub(crate) enum Proposed {
     Unknown,
 }
 
-/// The status of a node: its answer to [`Request::Look`].
+/// The status of a node: its answer to [`Request::Look`]. That of any release can be read, so that its refusal can
+/// name it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Seen {
     /// The leader that a majority follows, as far as the node knows.
     pub(crate) leader: Option<u64>,
@@ -283,7 +250,6 @@ pub(crate) struct Seen {
     /// The number of the last entry that it applied.
     pub(crate) applied: u64,
     /// The number of the last entry that the node knows to be committed. A leader whose disk hangs has not applied it.
-    #[serde(default)]
     pub(crate) committed: u64,
     /// The number of blobs and volume chunks that the node still has to copy.
     pub(crate) missing: u64,
@@ -292,29 +258,22 @@ pub(crate) struct Seen {
     /// False only if the node is sure that the sender of the request is not a member.
     pub(crate) knows_you: bool,
     /// Why the sender of the request is excluded from the cluster, if it is.
-    #[serde(default)]
     pub(crate) excludes_you: Option<Exclusion>,
     /// Whether the node itself is excluded from the cluster.
-    #[serde(default)]
     pub(crate) excluded: bool,
     /// The end of its log.
-    #[serde(default)]
     pub(crate) last: Option<Position>,
     /// The number of the last entry that it applied in the raft of volumes.
-    #[serde(default)]
     pub(crate) volumes_applied: u64,
     /// The node's leader, if the node reaches a quorum but not the leader.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unreachable_leader: Option<u64>,
-    /// Absent in the answers of earlier releases.
-    #[serde(default)]
     pub(crate) announcement: Option<Box<Announcement>>,
 }
 
 impl Seen {
-    /// What the node understands.
-    pub(crate) fn versions(&self) -> Versions {
-        self.announcement.as_ref().map_or(Versions::BASELINE, |announcement| announcement.profile.versions)
+    pub(crate) fn profile(&self) -> Option<&Profile> {
+        self.announcement.as_ref().map(|announcement| &announcement.profile)
     }
 }
 
@@ -345,6 +304,14 @@ pub(crate) async fn send(
 pub(crate) async fn receive<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin + ?Sized),
 ) -> io::Result<(T, Vec<Bytes>)> {
+    let (header, parts) = receive_undecoded(stream).await?;
+    Ok((from_json(&header, "message")?, parts))
+}
+
+/// Receives the header and the parts of a message.
+pub(crate) async fn receive_undecoded(
+    stream: &mut (impl AsyncRead + Unpin + ?Sized),
+) -> io::Result<(Bytes, Vec<Bytes>)> {
     let length = stream.read_u32_le().await? as usize;
     if length > MESSAGE_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the message is too long"));
@@ -357,7 +324,7 @@ pub(crate) async fn receive<T: DeserializeOwned>(
     while !bytes.is_empty() {
         parts.push(take_part(&mut bytes)?);
     }
-    Ok((from_json(&header, "message")?, parts))
+    Ok((header, parts))
 }
 
 fn put_length(bytes: &mut Vec<u8>, length: usize) {

@@ -41,8 +41,7 @@ const SLOWEST_RATE: usize = 128 << 10;
 /// How long a node may take to answer a heartbeat, a vote request or a leadership transfer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// How long a node may stay silent while it installs a snapshot. Nodes with an earlier release report no progress until
-/// they are done.
+/// How long a node may stay silent while it installs a snapshot.
 const INSTALL_MAX: Duration = Duration::from_secs(600);
 
 /// How long a write of snapshot bytes may block.
@@ -113,6 +112,7 @@ impl Link {
         let wrapped = is_for_volumes.then(|| Request::Volumes(VolumeRequest::Raft(request.clone().into())));
         let request = wrapped.as_ref().unwrap_or(request);
         let asked = async {
+            self.network.peers.check_release(&self.node.key)?;
             let idle_stream = self.stream.get_mut().take();
             let mut stream = match idle_stream {
                 Some(stream) => stream,
@@ -181,21 +181,10 @@ impl Link {
         runtime.blocking("raft-send", write).await.map_err(io::Error::other)?
     }
 
-    /// Asks the node how many bytes of the snapshot `id` it already has. Returns 0 for an earlier release, which cannot
-    /// resume a transfer.
-    async fn received(&self, vote: Vote, id: u64) -> io::Result<u64> {
-        let peers = &self.network.peers;
-        let request = Request::Received { id };
-        let look = Request::Look { from: vote.leader_id.node_id, announcement: None };
-        let understands = match peers.ask(&self.node, &look, &[], APPEND_MAX).await? {
-            Answer::Seen(seen) => seen.versions().messages >= request.version(),
-            _ => false,
-        };
-        if !understands {
-            return Ok(0);
-        }
+    /// Asks the node how many bytes of the snapshot `id` it already has.
+    async fn received(&self, id: u64) -> io::Result<u64> {
         // Allow extra time: the node may still be waiting for bytes of the last attempt.
-        match peers.ask(&self.node, &request, &[], 2 * STALL_MAX).await? {
+        match self.network.peers.ask(&self.node, &Request::Received { id }, &[], 2 * STALL_MAX).await? {
             Answer::Received(bytes) => Ok(bytes),
             other => Err(io::Error::other(MemberError::unexpected(other))),
         }
@@ -223,7 +212,7 @@ impl Link {
         let id = state.id;
         let file = &state.file;
         let bytes = state.bytes;
-        let mut sent = if is_resumed { self.received(vote, id).await? } else { 0 };
+        let mut sent = if is_resumed { self.received(id).await? } else { 0 };
         let progress = AppliedLog::new(state.meta.last_log_id, &state.meta.last_membership);
         let clock = &*runtime.clock;
         let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "sending the snapshot timed out");

@@ -1,13 +1,13 @@
 //! Connections to the other nodes of the cluster.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_runtime::{Network, Runtime, async_trait, timeout};
-use dockless_transport::{PeerStream, SecureChannel};
+use dockless_transport::{Incompatible, PeerStream, SecureChannel};
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
 use parking_lot::Mutex;
@@ -62,11 +62,22 @@ pub(crate) struct Peers {
     announced: Mutex<HashMap<String, Vec<String>>>,
     /// The idle connections to each node, by public key.
     idle: Mutex<HashMap<String, Vec<PeerStream>>>,
+    /// The members whose last announced release does not work with this one, by public key. Only [`Request::Look`] is
+    /// exchanged with them, which shows their upgrade. The list is not stored: they may be upgraded while this node is
+    /// stopped.
+    pub(crate) refused: Mutex<BTreeMap<String, Incompatible>>,
 }
 
 impl Peers {
     pub(crate) fn new(runtime: Runtime, own_key: String, dial: Arc<dyn Dial>) -> Arc<Self> {
-        Arc::new(Self { runtime, dial, own_key, announced: Mutex::default(), idle: Mutex::default() })
+        Arc::new(Self {
+            runtime,
+            dial,
+            own_key,
+            announced: Mutex::default(),
+            idle: Mutex::default(),
+            refused: Mutex::default(),
+        })
     }
 
     pub(crate) fn announced(&self, node: &Node) -> Option<Vec<String>> {
@@ -77,9 +88,22 @@ impl Peers {
         self.announced.lock().insert(node.key.clone(), addresses.to_vec());
     }
 
-    /// Opens a new connection to a node. Dials all its addresses at once, and uses the first at which the node answers
-    /// with the expected key.
+    /// Fails if the node with this key is refused because of its release.
+    pub(crate) fn check_release(&self, key: &str) -> io::Result<()> {
+        match self.refused.lock().get(key) {
+            Some(why) => Err(io::Error::new(io::ErrorKind::ConnectionRefused, why.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Opens a new connection to a node, unless it is refused.
     pub(crate) async fn connect(&self, node: &Node) -> io::Result<PeerStream> {
+        self.check_release(&node.key)?;
+        self.dial_all(node).await
+    }
+
+    /// Dials all addresses of a node at once, and uses the first at which it answers with the expected key.
+    async fn dial_all(&self, node: &Node) -> io::Result<PeerStream> {
         // An empty key means that the node's key is not known yet. Any other node is then accepted.
         let key = Some(node.key.as_str()).filter(|key| !key.is_empty());
         let mut addresses = self.announced(node).unwrap_or_default();
@@ -131,6 +155,9 @@ impl Peers {
         limit: Duration,
         repeat: Repeat,
     ) -> io::Result<(Answer, Vec<Bytes>)> {
+        if !matches!(request, Request::Look { .. }) {
+            self.check_release(&node.key)?;
+        }
         let asked = async {
             if let Some(mut stream) = self.take_idle(node) {
                 // The node may have closed the idle connection, for example because it restarted.
@@ -144,7 +171,7 @@ impl Peers {
                     }
                 }
             }
-            let mut stream = self.connect(node).await?;
+            let mut stream = self.dial_all(node).await?;
             Ok((exchange_parts(&mut stream, request, parts).await?, stream))
         };
         let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));

@@ -40,6 +40,13 @@ const LOST_NO_QUORUM: ProblemKind = ProblemKind {
     ..LOST
 };
 
+const RELEASE: ProblemKind = ProblemKind::warning(
+    "release",
+    "a member is refused because of its release",
+    "it counts as away",
+    "upgrade as the message says, or run `dockless cluster remove`",
+);
+
 const DISAGREEMENT: ProblemKind = ProblemKind::warning(
     "cluster",
     "this member differs from its cluster",
@@ -58,6 +65,7 @@ impl Cluster {
         }
         let mut problems: Vec<_> =
             member.survey.problems().into_iter().map(|why| DISAGREEMENT.with(why)).collect();
+        problems.extend(member.survey.refusals().into_iter().map(|why| RELEASE.with(why)));
         if member.is_filling() && member.is_admitted() {
             problems
                 .push(FILLING.with("this new member is still copying the blobs and volumes of its cluster"));

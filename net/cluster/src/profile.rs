@@ -8,6 +8,7 @@ use dockless_oci::RepositoryName;
 use dockless_registry::access::Pattern;
 use dockless_registry::gc::retention::Retention;
 use dockless_registry::jobs::Offers;
+use dockless_transport::{Incompatible, Protocol};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -18,15 +19,14 @@ use crate::entry::Node;
 pub(crate) struct Versions {
     /// The version of the records in the ledger (the registry's metadata).
     pub(crate) records: u8,
-    /// The version of the requests between members ([`Request::version`](crate::message::Request::version)).
-    pub(crate) messages: u8,
+    /// The version of the requests between members. Only 0.4.0 reads it.
+    messages: u8,
     /// The version of the settings in the ledger; 0 if the release ignores them.
     #[serde(default)]
     pub(crate) settings: u8,
-    /// The version of the storage format of volumes. Version 1 adds patches, which store changed blocks on top of a
-    /// chunk.
+    /// The version of the storage format of volumes. Only 0.4.0 reads it.
     #[serde(default)]
-    pub(crate) volumes: u8,
+    volumes: u8,
 }
 
 impl Versions {
@@ -37,25 +37,38 @@ impl Versions {
         settings: dockless_rest::settings::LEVEL,
         volumes: 1,
     };
-    /// The versions of the releases that announce no profile. They are also assumed for a member that has not answered
-    /// yet.
-    pub(crate) const BASELINE: Self = Self { records: 4, messages: 1, settings: 0, volumes: 0 };
+    /// The versions of 0.4.0. They are also assumed for a member that has not answered yet: if it is older, it will be
+    /// refused, and so gets no record from this node.
+    pub(crate) const PREVIOUS: Self = Self { messages: 6, records: 8, settings: 4, volumes: 1 };
 }
 
 /// A member's release and settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Profile {
     pub(crate) release: String,
+    /// The number and the minimum of the member's [`Protocol`]. `None` up to 0.4.0.
+    pub(crate) protocol: Option<(u32, u32)>,
     pub(crate) versions: Versions,
     pub(crate) policy: Policy,
-    /// The jobs that the member offers to run. `None` if it has an earlier release, or is still starting.
-    #[serde(default)]
+    /// The jobs that the member offers to run. `None` while it is starting.
     pub(crate) jobs: Option<Offers>,
 }
 
 impl Profile {
     pub(crate) fn new(policy: Policy) -> Self {
-        Self { release: env!("CARGO_PKG_VERSION").to_owned(), versions: Versions::OWN, policy, jobs: None }
+        let release = env!("CARGO_PKG_VERSION").to_owned();
+        let protocol = Some((Protocol::OWN.number, Protocol::OWN.minimum));
+        Self { release, protocol, versions: Versions::OWN, policy, jobs: None }
+    }
+
+    /// Whether this node works with the member `name`, which has announced `profile`, or none.
+    pub(crate) fn check(profile: Option<&Self>, name: &str) -> Result<(), Incompatible> {
+        let (number, minimum) = match profile {
+            Some(Self { protocol: Some(protocol), .. }) => *protocol,
+            Some(Self { release, .. }) if release == "0.4.0" => (5, 0),
+            _ => (0, 0),
+        };
+        Protocol { number, minimum }.check(name)
     }
 }
 
@@ -140,6 +153,18 @@ impl Policy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn of_the_releases_without_a_protocol_only_0_4_0_is_accepted() {
+        let check = |release: &str| {
+            let versions = json!({ "records": 8, "messages": 6, "settings": 4, "volumes": 1 });
+            let profile = json!({ "release": release, "versions": versions, "policy": {} });
+            Profile::check(Some(&serde_json::from_value(profile).unwrap()), "b")
+        };
+        assert_eq!(check("0.4.0"), Ok(()));
+        assert_eq!(check("0.3.0"), Err(Incompatible::TooOld("b".to_owned())));
+        assert_eq!(Profile::check(None, "b"), check("0.3.0"));
+    }
 
     #[test]
     fn the_announced_record_version_is_the_newest_that_is_decoded() {

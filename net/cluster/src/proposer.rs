@@ -130,8 +130,7 @@ impl Proposer<'_> {
         }
         let Some(node) = member.members().nodes.remove(&leader.node_id) else { return Proposed::Refused };
         let LeaderId { term, node_id: leader } = leader;
-        let batch = Request::ProposeAll { term, leader, tickets: Vec::new() };
-        if proposal.record.len() > BATCHED_BYTES_MAX || !member.understands(leader, &batch) {
+        if proposal.record.len() > BATCHED_BYTES_MAX {
             let request = Request::Propose { term, leader, ticket: proposal.ticket };
             let mut answers = send(&member.peers, &node, &request, &[proposal.record]).await;
             return answers.pop().unwrap_or(Proposed::Unknown);

@@ -420,8 +420,13 @@ impl RaftMember {
         }
     }
 
-    /// The status of another node; `None` if it does not answer.
+    /// The status of another node; `None` if it does not answer, or is refused because of its release.
     pub(crate) async fn status_of(&self, node: &Node) -> Option<Seen> {
+        self.peers.check_release(&node.key).ok()?;
+        self.status_of_any_release(node).await
+    }
+
+    pub(crate) async fn status_of_any_release(&self, node: &Node) -> Option<Seen> {
         if node.key == self.node.key {
             return Some(self.own_status());
         }

@@ -35,10 +35,7 @@ impl BlobCopies {
         if !self.member.replica.view().blob(&part.repository, &part.digest).is_ok_and(|size| size.is_some()) {
             return Ok(None);
         }
-        for (id, node) in self.member.members().nodes {
-            if id == self.member.id || !self.member.understands(id, &request) {
-                continue;
-            }
+        for node in self.member.others().into_values() {
             let why = match self.member.peers.exchange(&node, &request, &[], limit, Repeat::Allowed).await {
                 Ok((Answer::Done, mut parts)) => match parts.pop() {
                     None => continue,

@@ -92,6 +92,12 @@ impl MemberChanges {
         }
         let members = self.member.members();
         let mut running = self.member.statuses_of(&members).await;
+        // Members that this node refuses may still have a quorum among themselves, or later changes.
+        for (id, node) in &members.nodes {
+            if self.member.peers.check_release(&node.key).is_err() {
+                running.extend(self.member.status_of_any_release(node).await.map(|seen| (*id, seen)));
+            }
+        }
         running.retain(|_, seen| !seen.excluded);
         let ids: BTreeSet<u64> = running.keys().copied().collect();
         if members.is_quorum(&ids) || running.iter().any(|(id, seen)| *id != self.member.id && seen.leads) {

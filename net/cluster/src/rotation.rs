@@ -98,14 +98,8 @@ impl MemberChanges {
         let changing = self.member.changing_members.lock().await;
         let others = self.member.others();
         for (id, node) in &others {
-            let Some(seen) = self.member.status_of(node).await else {
+            if self.member.status_of(node).await.is_none() {
                 return Err(MemberError::MemberDown(node.label(*id)));
-            };
-            if seen.versions().messages < request(Phase::Stage).version() {
-                return Err(MemberError::Outdated {
-                    what: "replacing the secret needs",
-                    member: node.label(*id),
-                });
             }
         }
         if !self.member.leads() {

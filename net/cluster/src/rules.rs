@@ -46,8 +46,7 @@ impl Cluster {
         }
     }
 
-    /// The members that may ignore settings that this release stores in the ledger, because their release is older or
-    /// unknown.
+    /// The members that may ignore settings that this release stores in the ledger, because their release is older.
     #[must_use]
     pub fn members_without_settings(&self) -> Vec<String> {
         let Some(member) = self.member() else { return Vec::new() };

@@ -68,9 +68,9 @@ impl Responder {
             Request::Vote { .. } | Request::Lead { .. } => {
                 answer_raft(&self.member.raft, &self.member.election_floor, request, Vec::new()).await?
             }
-            Request::Install { vote, progress, bytes, reports, transfer } => {
-                let installed =
-                    Box::pin(self.install(stream, vote.into(), &progress, bytes, reports, transfer)).await;
+            Request::Install { vote, progress, bytes, transfer, .. } => {
+                let transfer = transfer.ok_or(MemberError::Protocol("the snapshot has no id"))?;
+                let installed = Box::pin(self.install(stream, vote.into(), &progress, bytes, transfer)).await;
                 Answer::Installed { vote: installed?.into() }
             }
             Request::Received { id } => Answer::Received(self.received(id).await?),
@@ -95,10 +95,8 @@ impl Responder {
                 self.changes.admit(id, node, returns).await?;
                 Answer::Done
             }
-            Request::Remove { id, force, reports } => {
-                self.copies
-                    .reporting(reports.then_some(stream), Box::pin(self.changes.remove(id, force)))
-                    .await?;
+            Request::Remove { id, force, .. } => {
+                self.copies.reporting(stream, Box::pin(self.changes.remove(id, force))).await?;
                 Answer::Done
             }
             Request::Leave => {
@@ -110,7 +108,7 @@ impl Responder {
                 Answer::Seen(self.survey.answer_look(key, from, announcement).await)
             }
             Request::Probe { node, versions } => {
-                self.changes.check_joiner(versions)?;
+                self.changes.check_joiner(&node, versions)?;
                 self.member
                     .peers
                     .connect(&node)
@@ -118,9 +116,9 @@ impl Responder {
                     .map_err(|_| MemberError::JoinerUnreachable(node.addresses.clone()))?;
                 Answer::Done
             }
-            Request::HoldAll { applied, reports } => {
+            Request::HoldAll { applied, .. } => {
                 self.member.wait_applied(applied, APPLIED_WITHIN).await?;
-                self.copies.reporting(reports.then_some(stream), Box::pin(self.copies.hold_all())).await?;
+                self.copies.reporting(stream, Box::pin(self.copies.hold_all())).await?;
                 Answer::Done
             }
             Request::Rotate { phase, secret } => {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dockless_transport::Incompatible;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -35,10 +36,9 @@ const PREVIOUS_ADDRESS_MAX: Duration = Duration::from_secs(1);
 /// Whether an answer proves that the cluster has committed the removal of this member. `applied` is the last log entry
 /// that this member has applied.
 ///
-/// A node that is behind may not have heard of this member yet. Nodes of earlier releases, which send no announcement,
-/// also claim to know no member while they start. Such a node is therefore believed only if it is the leader.
+/// A node that is behind may not have heard of this member yet.
 fn proves_removal(seen: &Seen, applied: u64) -> bool {
-    !seen.knows_you && seen.applied >= applied && (seen.leads || seen.announcement.is_some())
+    !seen.knows_you && seen.applied >= applied
 }
 
 /// Asks the other members for their status and profile, and finds the members that have moved.
@@ -58,7 +58,7 @@ impl Survey {
         let mut reported = Vec::new();
         while !self.member.stopping.is_requested() {
             self.survey().await;
-            let problems = self.problems();
+            let problems = self.all_problems();
             for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
                 tracing::warn!("{problem}");
             }
@@ -74,7 +74,7 @@ impl Survey {
         let was_admitted = self.member.is_admitted();
         let applied = self.member.applied();
         let others = self.member.others();
-        let asking: Vec<_> = others.values().map(|node| self.announce_to(node).boxed()).collect();
+        let asking: Vec<_> = others.iter().map(|(id, node)| self.survey_member(*id, node).boxed()).collect();
         let answers = join_all(asking).await;
 
         // Record which members answer and accept changes. This node is behind if another member accepts changes while
@@ -103,7 +103,7 @@ impl Survey {
         let mut volumes_floor = 0;
         let mut is_duplicate = false;
         let mut silent = Vec::new();
-        for ((id, node), seen) in others.iter().zip(answers) {
+        for (node, seen) in others.values().zip(answers) {
             let Some(seen) = seen else {
                 silent.push(Node::at(node.addresses.clone()));
                 continue;
@@ -116,7 +116,6 @@ impl Survey {
                 ledger_floor = ledger_floor.max(seen.applied);
                 volumes_floor = volumes_floor.max(seen.volumes_applied);
             }
-            self.note_profile(*id, seen.announcement.map(|announcement| announcement.profile));
         }
         self.member.is_duplicate.store(is_duplicate, Ordering::Relaxed);
         self.member.election_floor.set(self.member.exclusion().is_none().then_some(ledger_floor));
@@ -128,6 +127,7 @@ impl Survey {
 
         // Update the roster: the profiles, and the newest record version that all members understand.
         let others = self.member.others();
+        self.member.peers.refused.lock().retain(|key, _| others.values().any(|node| node.key == *key));
         let record_versions = others.keys().map(|id| self.member.versions_of(*id).records);
         let common_version = record_versions.fold(Versions::OWN.records, u8::min);
         self.member.roster.update(|roster| {
@@ -142,6 +142,13 @@ impl Survey {
             tracing::warn!(%error, "cannot store the list of members");
         }
         self.member.contact.note_surveyed();
+    }
+
+    /// Exchanges announcements with a member. Returns its status, unless it does not answer or is refused.
+    async fn survey_member(&self, id: u64, node: &Node) -> Option<Seen> {
+        let seen = self.announce_to(node).await?;
+        self.note_profile(id, node, seen.profile());
+        self.member.peers.check_release(&node.key).is_ok().then_some(seen)
     }
 
     /// Announces this node at the addresses of silent members and at the seeds. This reaches members that have moved,
@@ -189,7 +196,7 @@ impl Survey {
             && let Some(known) = self.member.others().get(&from).filter(|known| known.key == key)
         {
             match self.note_addresses(known, &announced.node.addresses).await {
-                Ok(()) => self.note_profile(from, Some(announced.profile)),
+                Ok(()) => self.note_profile(from, known, Some(&announced.profile)),
                 Err(exclusion) => excludes_you = Some(exclusion),
             }
         }
@@ -197,7 +204,9 @@ impl Survey {
         // Claim to know the sender while this node accepts no changes, because its list of members may then be
         // outdated.
         let knows_you = !seen.writable || self.member.has_member(from);
-        Seen { knows_you, excludes_you, ..seen }
+        // A refused member must not take this node for its leader, or it would count itself as ready.
+        let leads = seen.leads && self.member.peers.check_release(key).is_ok();
+        Seen { leads, knows_you, excludes_you, ..seen }
     }
 
     /// Accepts the addresses that a member announces, unless another process with the same key still runs at the
@@ -218,13 +227,27 @@ impl Survey {
         Ok(())
     }
 
-    /// Stores the profile of a member. `None` removes the profile: the member runs a release that announces nothing,
-    /// perhaps after a downgrade.
-    pub(crate) fn note_profile(&self, id: u64, profile: Option<Profile>) {
-        self.member.roster.update(|roster| match profile {
-            Some(profile) => drop(roster.profiles.insert(id, profile)),
-            None => drop(roster.profiles.remove(&id)),
-        });
+    /// Stores the profile that a member has just announced, and refuses or accepts the member by its release. The
+    /// profile of a refused member stays in force, like that of one that is away.
+    pub(crate) fn note_profile(&self, id: u64, node: &Node, profile: Option<&Profile>) {
+        if let Some(profile) = profile {
+            self.member.roster.update(|roster| drop(roster.profiles.insert(id, profile.clone())));
+        }
+        let mut refused = self.member.peers.refused.lock();
+        match Profile::check(profile, &format!("{} ({id})", node.name)) {
+            Ok(()) => refused.remove(&node.key),
+            Err(why) => refused.insert(node.key.clone(), why),
+        };
+    }
+
+    /// Why members are refused.
+    pub(crate) fn refusals(&self) -> Vec<Incompatible> {
+        self.member.peers.refused.lock().values().cloned().collect()
+    }
+
+    /// The refusals and the [`Survey::problems`], as sentences.
+    pub(crate) fn all_problems(&self) -> Vec<String> {
+        self.refusals().iter().map(ToString::to_string).chain(self.problems()).collect()
     }
 
     /// What the operator should correct, as sentences.
@@ -246,7 +269,7 @@ impl Survey {
                 .map(|other| self.member.profile().policy.differences(&other.policy));
             match differences {
                 None => problems.push(format!(
-                    "the settings of {} are unknown until it runs this release: meanwhile, this node lets no image expire",
+                    "the settings of {} are unknown until it answers: meanwhile, this node lets no image expire",
                     node.label(id)
                 )),
                 Some(keys) if keys.is_empty() => {}
@@ -270,17 +293,12 @@ impl RaftMember {
         })
     }
 
-    /// The format versions that a member is known to understand.
+    /// The format versions that a member understands.
     pub(crate) fn versions_of(&self, id: u64) -> Versions {
         if id == self.id {
             return Versions::OWN;
         }
-        self.roster.get().profiles.get(&id).map_or(Versions::BASELINE, |profile| profile.versions)
-    }
-
-    /// Whether a member is known to understand a request.
-    pub(crate) fn understands(&self, id: u64, request: &Request) -> bool {
-        self.versions_of(id).messages >= request.version()
+        self.roster.get().profiles.get(&id).map_or(Versions::PREVIOUS, |profile| profile.versions)
     }
 
     /// Refuses a record that some member could not apply, because the record would stop that member's raft.
@@ -288,9 +306,7 @@ impl RaftMember {
         // The first byte of a record is its version.
         let version = record.first().copied().unwrap_or(u8::MAX);
         match self.members().nodes.iter().find(|(id, _)| self.versions_of(**id).records < version) {
-            Some((id, node)) => {
-                Err(MemberError::Outdated { what: "this change needs", member: node.label(*id) })
-            }
+            Some((id, node)) => Err(MemberError::Outdated(node.label(*id))),
             None => Ok(()),
         }
     }
@@ -305,7 +321,6 @@ mod tests {
         let leader = Seen { leads: true, writable: true, applied: 9, ..Seen::default() };
         assert!(proves_removal(&leader, 9));
         assert!(!proves_removal(&leader, 10));
-        assert!(!proves_removal(&Seen { knows_you: true, ..leader.clone() }, 9));
-        assert!(!proves_removal(&Seen { leads: false, ..leader }, 9));
+        assert!(!proves_removal(&Seen { knows_you: true, ..leader }, 9));
     }
 }

@@ -157,9 +157,6 @@ async fn concurrent_changes_at_a_follower_share_messages() {
     let nodes = three().await;
     let follower = nodes.iter().rev().find(|node| !leads(node)).unwrap();
     let member = follower.cluster.member().unwrap();
-    let batch = crate::message::Request::ProposeAll { term: 0, leader: 0, tickets: Vec::new() };
-    until("the versions are not known", || member.others().keys().all(|id| member.understands(*id, &batch)))
-        .await;
     let tags: Vec<String> = (0..CHANGES).map(|number| format!("t{number}")).collect();
     let indexes = futures_util::future::join_all(tags.iter().map(|tag| follower.set(tag, tag))).await;
     assert_eq!(std::collections::BTreeSet::from_iter(indexes).len(), tags.len());

@@ -74,8 +74,7 @@ impl Protection {
         repository: &RepositoryName,
     ) -> Result<(), UsesUnavailable> {
         let request = Request::Uses { repository: repository.clone() };
-        if self.member.understands(id, &request)
-            && let Ok(Answer::Uses(uses)) = self.member.peers.ask(node, &request, &[], ANSWER_MAX).await
+        if let Ok(Answer::Uses(uses)) = self.member.peers.ask(node, &request, &[], ANSWER_MAX).await
             && let Some(registry) = self.attached_registry()
             && registry.retention().merge_uses(repository, uses).await.is_ok()
         {

@@ -163,11 +163,6 @@ impl VolumeRaft {
         }
     }
 
-    /// Whether all members are known to understand patches, which are sparse changes over a chunk of a volume.
-    pub(crate) fn all_read_patches(&self) -> bool {
-        self.member.members().nodes.keys().all(|id| self.member.versions_of(*id).volumes >= 1)
-    }
-
     /// If this node leads the group, hands over to the voter with the longest log.
     pub(crate) async fn hand_volumes_over(&self) {
         let Some(group) = self.member.volumes.group.get() else { return };

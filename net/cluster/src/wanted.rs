@@ -21,8 +21,8 @@ impl Protection {
     /// Returns the items of `content` that pushes on other members rely on. See
     /// [`Membership::wanted_elsewhere`](dockless_registry::Membership::wanted_elsewhere).
     ///
-    /// Skips members of older releases and the members in `absent`, because otherwise nobody could free a full disk. A
-    /// member that does not answer is added to `absent`.
+    /// Skips the members in `absent`, because otherwise nobody could free a full disk. A member that does not answer is
+    /// added to `absent`.
     pub(crate) async fn wanted_elsewhere(
         &self,
         content: Vec<Content>,
@@ -30,7 +30,7 @@ impl Protection {
     ) -> HashSet<Content> {
         let request = Request::Wanted { content };
         let mut others = self.member.others();
-        others.retain(|id, _| self.member.understands(*id, &request) && !absent.contains(id));
+        others.retain(|id, _| !absent.contains(id));
         let asking: Vec<_> = others
             .values()
             .map(|node| self.member.peers.ask(node, &request, &[], ANSWER_MAX).boxed())

@@ -28,17 +28,6 @@ const BLOCKS_PER_PACK: u32 = 64;
 /// its file.
 const PACKS_MAX: usize = 8_192;
 
-/// How changes are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Policy {
-    /// Changes are stored as patches until rewriting their chunk is worthwhile.
-    Patch,
-    /// Patched chunks are rewritten: the disk is nearly full, and both a patch and the blocks that it hides take space.
-    SaveSpace,
-    /// Every changed chunk is rewritten, because a member of the cluster cannot read patches.
-    WholeChunks,
-}
-
 /// The number of blocks that one compaction step may write in addition to the blocks of the log.
 pub(super) struct Allowance {
     pub(super) blocks: u64,
@@ -133,7 +122,7 @@ impl Draft {
     }
 
     /// The chunks to rewrite now, by their number in the volume.
-    pub(super) fn chunks_to_rewrite(&self, policy: Policy, allowance: &mut Allowance) -> Vec<u32> {
+    pub(super) fn chunks_to_rewrite(&self, must_save_space: bool, allowance: &mut Allowance) -> Vec<u32> {
         let mut chosen = Vec::new();
         for (position, slots) in &self.changed {
             let mut unpacked = 0;
@@ -153,11 +142,11 @@ impl Draft {
             let copied = packed + stored.min(CHUNK_BLOCKS - changed);
             let is_much_changed = changed >= REWRITE_FROM;
             let is_mostly_zeroed = stored > 0 && 2 * zeros >= stored;
-            let saves_space = stored > 0 && policy == Policy::SaveSpace;
+            let saves_space = stored > 0 && must_save_space;
             let makes_tiny_file = (1..OWN_FILE_FROM).contains(&unpacked);
             let is_cheap = copied == 0 && !makes_tiny_file;
             let is_worthwhile = is_much_changed || is_mostly_zeroed || saves_space || is_cheap;
-            if policy == Policy::WholeChunks || (is_worthwhile && allowance.take(copied)) {
+            if is_worthwhile && allowance.take(copied) {
                 chosen.push(self.page_start / CHUNK_BLOCKS + u32::from(*position));
             }
         }

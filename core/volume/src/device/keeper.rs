@@ -15,7 +15,6 @@ use dockless_runtime::timeout;
 
 use super::{OpenVolume, Parts, PinnedBase, RETRY_AFTER};
 use crate::catalog::{Base, Command};
-use crate::compaction::Policy;
 use crate::error::Error;
 use crate::extents::Extents;
 
@@ -79,9 +78,7 @@ impl OpenVolume {
             }
             match self.renew().await {
                 Ok(()) => {}
-                Err(Error::Unavailable(_) | Error::Unsupported(_)) => {
-                    self.storage.runtime.clock.sleep(RETRY_AFTER).await
-                }
+                Err(Error::Unavailable(_)) => self.storage.runtime.clock.sleep(RETRY_AFTER).await,
                 Err(why) => return why,
             }
         }
@@ -240,11 +237,6 @@ impl OpenVolume {
         let name = &self.fence.name;
         let step = storage.next_step(&old.root, unmerged).await?;
         let is_merge = sequence == old.sequence;
-        // The policy is `WholeChunks` if some member of the cluster cannot read patches. Merges are skipped then.
-        let all_read_patches = step.policy != Policy::WholeChunks;
-        if is_merge && !all_read_patches {
-            return Ok(BTreeSet::new());
-        }
         let compacted = storage.compact(&old.root, newer, step).await?;
         if is_merge && compacted.root == old.root {
             return Ok(BTreeSet::new());
@@ -252,7 +244,7 @@ impl OpenVolume {
         storage.stage(name, Some(self.fence.clone()), &compacted.root, &compacted.new).await?;
         let base = Base { root: compacted.root, sequence, merges: if is_merge { old.merges + 1 } else { 0 } };
         // Make the catalog accept the new base only if `old` is still current, because the two bases share files.
-        let after = all_read_patches.then(|| old.version());
+        let after = Some(old.version());
         storage.change(name, Command::Checkpoint { fence: self.fence.clone(), base, after }).await?;
         drop(compacted.pin);
         Ok(compacted.unmerged)

@@ -77,8 +77,6 @@ pub(super) struct World {
     is_cluster: AtomicBool,
     /// Whether commands are lost, delayed and repeated.
     pub(super) is_faulty: AtomicBool,
-    /// Whether a member cannot read patches.
-    pub(super) has_old_member: AtomicBool,
     commands: watch::Sender<Vec<Bytes>>,
     random: Mutex<Random>,
 }
@@ -99,7 +97,6 @@ impl World {
             settings: Settings { compact_bytes: 2 << 20, ..Settings::new(DIRECTORY.into()) },
             is_cluster: false.into(),
             is_faulty: false.into(),
-            has_old_member: false.into(),
             commands: watch::Sender::default(),
             random: Mutex::new(Random::new(seed)),
         })
@@ -233,10 +230,6 @@ impl Member {
 impl Replicas for Member {
     fn member(&self) -> u64 {
         self.node as u64
-    }
-
-    fn all_read_patches(&self) -> bool {
-        !self.world.has_old_member.load(Ordering::Relaxed)
     }
 
     fn has_catalog(&self) -> bool {

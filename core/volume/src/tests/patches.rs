@@ -1,7 +1,6 @@
 //! Scattered writes: what they cost, and that their patches, packs and merges keep the content through power cuts.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use dockless_runtime::simulation::Simulation;
 
@@ -116,24 +115,6 @@ fn a_lost_chunk_does_not_stop_the_compaction_of_its_changes() {
         assert!(matches!(device.read(200 * BLOCK_BYTES, 1).await, Err(Error::Failed(_))));
         world.sleep_ms(5_000).await;
         assert_eq!(engine.missing_chunks(&name("v")), 1);
-    });
-}
-
-#[test]
-fn no_patch_is_written_while_a_member_cannot_read_it() {
-    with_volume(async |world, engine, device| {
-        world.has_old_member.store(true, Ordering::Relaxed);
-        world.found().await;
-        fill_chunks(&world, &*device, 1).await;
-        for (has_old_member, patches) in [(true, 0), (false, 1)] {
-            world.has_old_member.store(has_old_member, Ordering::Relaxed);
-            write(&*device, 5, 1, 9 + patches as u8).await.unwrap();
-            compact(&engine).await;
-            assert_eq!(page(&engine).patches.len(), patches);
-        }
-        // A member that was never heard from does not undo that.
-        world.has_old_member.store(true, Ordering::Relaxed);
-        assert!(engine.writes_patches());
     });
 }
 

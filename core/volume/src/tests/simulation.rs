@@ -230,8 +230,6 @@ fn run(seed: u64, prepare: impl Fn(&World)) -> Result<(), String> {
             if round == [0, 3, 10][seed as usize % 3] {
                 run.found().await;
             }
-            // A quarter of the clusters has an old member at first.
-            world.has_old_member.store(seed % 4 == 3 && round < 6, Ordering::Relaxed);
             run.fault().await?;
         }
         Ok(())

@@ -28,12 +28,10 @@ impl JobPeers for Cluster {
         let member = self.member().ok_or_else(|| JobError::failed("this node is in no cluster"))?;
         let id = id.parse().map_err(JobError::failed)?;
         let request = Request::Query { kind: kind.to_owned(), body };
-        if !member.understands(id, &request) {
-            return Err(JobError::Refused);
-        }
         let node = member.others().get(&id).cloned().ok_or(JobError::Refused)?;
         match member.peers.ask(&node, &request, &[], ANSWER_MAX).await {
             Ok(Answer::Query(answer)) => answer.ok_or(JobError::Refused),
+            Ok(Answer::Unsupported) => Err(JobError::Refused),
             _ => Err(JobError::failed("the member has not answered")),
         }
     }

@@ -48,9 +48,7 @@ impl BlobCopies {
     /// if the member cannot be asked or does not answer.
     pub(crate) async fn confirms(&self, id: u64, node: &Node, digests: &[Digest], applied: u64) -> bool {
         let is_own = id == self.member.id;
-        let is_understood =
-            is_own || self.member.understands(id, &Request::Has { digests: Vec::new(), applied });
-        if digests.len() > BLOBS_MAX || !is_understood {
+        if digests.len() > BLOBS_MAX {
             return false;
         }
         let content = self.member.content.clone();

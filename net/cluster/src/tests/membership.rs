@@ -9,8 +9,8 @@ use openraft::EntryPayload;
 use super::*;
 use crate::entry::{self, Position, Proposal, RaftEntry, Vote, encode_entry};
 use crate::member::Member;
-use crate::message::{Phase, Proposed, Request};
-use crate::profile::Versions;
+use crate::message::{self, Answer, Phase, Proposed, Request};
+use crate::profile::{Profile, Versions};
 use crate::roster::Exclusion;
 
 fn member(node: &Node) -> Arc<Member> {
@@ -91,10 +91,10 @@ async fn a_record_is_used_only_when_all_members_understand_it() {
     // What a member announced stays in force while it is away.
     third.cluster.ledger().stop().await.unwrap();
     leader.survey.survey().await;
-    let mut profile = crate::profile::Profile::clone(&older.profile());
+    let mut profile = Profile::clone(&older.profile());
     profile.versions.records = 3;
-    assert!(leader.changes.check_joiner(profile.versions).is_err());
-    leader.survey.note_profile(older.id, Some(profile));
+    assert!(leader.changes.check_joiner(&older.node, profile.versions).is_err());
+    leader.survey.note_profile(older.id, &older.node, Some(&profile));
     leader.survey.survey().await;
     let of_version_4 = || Command::ChangeAccounts { changes: Vec::new() };
     assert!(first.submit(of_version_4()).await.unwrap_err().to_string().contains("upgrade all members"));
@@ -103,6 +103,81 @@ async fn a_record_is_used_only_when_all_members_understand_it() {
     let _upgraded = third.restart().await;
     leader.survey.survey().await;
     first.submit(of_version_4()).await.unwrap();
+}
+
+/// Makes a node announce what 0.3.0 does, until it restarts.
+fn announce_0_3_0(node: &Node) {
+    let member = member(node);
+    let mut profile =
+        Profile { release: "0.3.0".to_owned(), protocol: None, ..Profile::clone(&member.profile()) };
+    profile.versions.records = 7;
+    *member.profile.lock() = Arc::new(profile);
+}
+
+fn refusal(node: &Node) -> Option<String> {
+    let mut problems = node.cluster.problems().into_iter();
+    problems.find(|problem| problem.kind.code == "release").map(|problem| problem.message)
+}
+
+const TOO_OLD: &str = "runs a release before 0.4.0";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_too_old_is_refused_until_it_is_upgraded() {
+    let [first, second, old] = leader_first().await;
+    announce_0_3_0(&old);
+    until("the member still follows", || old.cluster.ledger().check().is_err()).await;
+    until("the member is not refused", || refusal(&first).is_some() && refusal(&second).is_some()).await;
+    let named = format!("{} ({}) {TOO_OLD}", old.address.port(), member(&old).id);
+    assert!(refusal(&first).unwrap().contains(&named));
+
+    let request = Request::Follow { applied: 0 };
+    for (from, to) in [(&first, &old), (&old, &first)] {
+        let refused = member(from).peers.execute_on(&member(to).node, &request, LIMIT).await;
+        assert!(refused.unwrap_err().to_string().contains(&named));
+    }
+    let index = first.set("meanwhile", "two").await;
+    assert!(member(&old).applied() < index);
+    let status = first.cluster.status().await;
+    assert_eq!(status.members.iter().filter(|member| member.connected).count(), 2);
+    assert!(status.problems[0].contains(&named));
+
+    let upgraded = old.restart().await;
+    upgraded.has("meanwhile", "two").await;
+    until("the member stays refused", || refusal(&first).is_none() && refusal(&second).is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_members_that_run_prevent_a_recovery() {
+    let [first, second, third] = leader_first().await;
+    announce_0_3_0(&first);
+    announce_0_3_0(&second);
+    until("the members are not refused", || member(&third).survey.refusals().len() == 2).await;
+    assert!(third.cluster.recover().await.unwrap_err().to_string().contains("still has a quorum"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_too_old_neither_joins_nor_is_joined() {
+    let (new, old) = (Node::start().await, Node::start().await);
+    let token = new.cluster.create().await.unwrap();
+    let old_token = old.cluster.begin(token.secret).await.unwrap();
+    announce_0_3_0(&old);
+    let (leader, joiner) = (member(&new), member(&old));
+    let probe = Request::Probe { node: joiner.node.clone(), versions: joiner.profile().versions };
+    for request in [probe, Request::Join { id: joiner.id, node: joiner.node.clone(), returns: false }] {
+        let refused = joiner.peers.execute_on(&leader.node, &request, LIMIT).await;
+        assert!(refused.unwrap_err().to_string().contains(TOO_OLD));
+    }
+    assert!(leader.others().is_empty());
+    let refused = Node::start().await.cluster.join(old_token).await;
+    assert!(refused.unwrap_err().to_string().contains(TOO_OLD));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unknown_request_is_answered_as_unsupported() {
+    let [first, second, _third] = three().await;
+    let mut stream = member(&first).peers.connect(&member(&second).node).await.unwrap();
+    message::send(&mut stream, &"of_a_later_release", &[]).await.unwrap();
+    assert_eq!(message::receive::<Answer>(&mut stream).await.unwrap().0, Answer::Unsupported);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

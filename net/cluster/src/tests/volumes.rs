@@ -9,7 +9,6 @@ use dockless_volume::{
 };
 
 use super::*;
-use crate::profile::Versions;
 
 const MIB: u64 = 1 << 20;
 
@@ -216,30 +215,6 @@ async fn volumes_stay_with_the_cluster_when_members_are_removed() {
     assert!(matches!(refused, Err(ClusterError::HasVolumes)));
     first.node.cluster.create().await.unwrap();
     first.acquire().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn volumes_are_refused_while_a_member_has_an_older_release() {
-    let first = Host::start().await;
-    first.node.cluster.create().await.unwrap();
-    let second = Host::joining(&first).await;
-    let third = Host::joining(&first).await;
-    let member = first.node.cluster.member().unwrap();
-    let id = third.id();
-    third.stop().await;
-    member.survey.survey().await;
-    member.survey.note_profile(id, None);
-    assert!(
-        matches!(first.create().await, Err(Error::Unsupported(why)) if why.contains("upgrade all members"))
-    );
-    let _third = third.restart().await;
-    until("the upgrade is not noticed", || member.versions_of(id) == Versions::OWN).await;
-    second.node.cluster.member().unwrap().survey.survey().await;
-    second.create().await.unwrap();
-    assert!(member.changes.check_joiner(Versions::BASELINE).unwrap_err().to_string().contains("has volumes"));
-    let without_patches = Versions { volumes: 0, ..Versions::OWN };
-    member.survey.survey().await;
-    assert!(member.changes.check_joiner(without_patches).unwrap_err().to_string().contains("has volumes"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -75,22 +75,12 @@ impl VolumeRaft {
             || !matches!(founders_row(&self.member.replica.view()), Ok(None))
     }
 
-    /// Fails unless all members are known to run a release that supports volumes.
-    pub(super) fn check_volume_releases(&self) -> Result<(), MemberError> {
-        let request = Request::Volumes(VolumeRequest::Found);
-        match self.member.members().nodes.iter().find(|(id, _)| !self.member.understands(**id, &request)) {
-            Some((id, node)) => Err(MemberError::Outdated { what: "volumes need", member: node.label(*id) }),
-            None => Ok(()),
-        }
-    }
-
     /// Founds the group with the ledger's voters as its members, unless the group exists already.
     pub(super) async fn found_volume_group(&self) -> Result<(), MemberError> {
         if !self.member.leads() {
             return self.member.ask_leader(&Request::Volumes(VolumeRequest::Found)).await;
         }
         let _guard = self.member.changing_members.lock().await;
-        self.check_volume_releases()?;
         let founders = serde_json::to_string(&voters_of(self.member.members())).map_err(io::Error::from)?;
         // The command is refused if the row exists already.
         let founded = Proposer(&self.member).propose(&change_row(None, Some(founders)), None).await;

@@ -125,11 +125,10 @@ impl VolumeRaft {
             if let Some(group) = self.member.volumes.group.get() {
                 return Ok(group);
             }
-            if !self.has_volume_group() {
-                self.check_volume_releases().map_err(|error| Error::Unsupported(error.to_string()))?;
-                if let Err(why) = self.found_volume_group().await {
-                    tracing::debug!(%why, "cannot create the raft group of volumes; retrying");
-                }
+            if !self.has_volume_group()
+                && let Err(why) = self.found_volume_group().await
+            {
+                tracing::debug!(%why, "cannot create the raft group of volumes; retrying");
             }
             self.member.runtime.clock.sleep(RETRY_AFTER).await;
         }
@@ -229,10 +228,6 @@ impl VolumeRaft {
 impl Replicas for ClusterReplicas {
     fn member(&self) -> u64 {
         self.id
-    }
-
-    fn all_read_patches(&self) -> bool {
-        self.raft.upgrade().is_some_and(|raft| raft.all_read_patches())
     }
 
     fn has_catalog(&self) -> bool {
