@@ -21,7 +21,7 @@ use dockless_runtime::disk::{
     create_dir_durable, link_file, remove_durable, remove_tree, write_file_durable,
 };
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Disk, DiskFile, Runtime, async_trait};
+use dockless_runtime::{Disk, DiskFile, Runtime, Worker, async_trait};
 
 pub use self::loan::{Borrowed, Lender};
 use crate::catalog::{Catalog, CatalogEntry};
@@ -219,8 +219,10 @@ impl Storage {
     /// Removes the frozen states of interrupted backups, whose links would keep replaced chunks on the disk.
     pub(crate) async fn keep_removing_abandoned(self: Arc<Self>) {
         let mut unlocked = Vec::new();
-        loop {
-            self.runtime.clock.sleep(ABANDONED_AFTER).await;
+        let mut worker =
+            Worker::every(&self.runtime, "cleaning up after backups of volumes", ABANDONED_AFTER)
+                .first_after(ABANDONED_AFTER);
+        while worker.next_round().await {
             let disk = self.runtime.disk.clone();
             let backups = self.settings.directory.join(BACKUPS);
             let remove_abandoned = move || {
@@ -236,10 +238,8 @@ impl Storage {
                 Ok::<_, io::Error>(now_unlocked)
             };
             let Ok(outcome) = self.runtime.blocking("volumes-backup", remove_abandoned).await else { return };
-            unlocked = outcome.unwrap_or_else(|error| {
-                tracing::debug!(%error, "cannot remove what an interrupted backup has left; retrying");
-                Vec::new()
-            });
+            worker.record(&outcome);
+            unlocked = outcome.unwrap_or_default();
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dockless_registry::RequestContext;
 use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::timeout;
+use dockless_runtime::{Worker, timeout};
 use futures_util::{StreamExt as _, stream};
 
 use crate::catalog::Command;
@@ -88,14 +88,10 @@ impl Engine {
             runtime.spawn("volume leases", self.clone().keep_releasing_unused_leases());
         }
         if let Some(every) = storage.settings.scrub_every {
-            runtime.spawn("volume scrub", async move {
-                loop {
-                    storage.runtime.clock.sleep(every.clamp(PAUSE, Duration::from_secs(3_600))).await;
-                    if let Err(error) = storage.scrub(every).await {
-                        tracing::warn!(%error, "cannot verify all chunks of volumes; the next run tries again");
-                    }
-                }
-            });
+            let period = every.clamp(PAUSE, Duration::from_secs(3_600));
+            Worker::every(runtime, "verifying the chunks of volumes", period)
+                .first_after(period)
+                .spawn(&storage, move |storage| async move { storage.scrub(every).await });
         }
     }
 
@@ -103,22 +99,17 @@ impl Engine {
         let storage = &self.storage;
         let clock = &*self.storage.runtime.clock;
         let mut state = storage.state.subscribe();
-        let mut pause = PAUSE;
-        // Whether the last round interrupted its copying to count the files again. The next round then starts at once.
-        let mut is_copying = false;
-        loop {
-            if !is_copying {
-                clock.sleep(pause).await;
-            }
-            is_copying = false;
+        let mut worker =
+            Worker::every(&storage.runtime, "deleting unused chunks of volumes", PAUSE).first_after(PAUSE);
+        while worker.next_round().await {
             state.mark_unchanged();
             let is_current = storage.is_current() || storage.catch_up().await.is_ok();
             let began = clock.monotonic();
-            let lacking = storage.collect().await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot delete all unused chunks of volumes; the next run tries again");
-                Vec::new()
-            });
-            pause = PAUSE.max(clock.monotonic().saturating_sub(began) * 20);
+            let collected = storage.collect().await;
+            let pause = PAUSE.max(clock.monotonic().saturating_sub(began) * 20);
+            worker.record(&collected);
+            worker.set_period(pause);
+            let Ok(lacking) = collected else { continue };
             if !is_current {
                 // Only count the lacking files and fetch none, because the catalog may be outdated.
                 continue;
@@ -130,8 +121,8 @@ impl Engine {
             while let Some(is_repaired) = fetching.next().await {
                 has_repaired |= is_repaired;
                 // Stop to count again, so that the status shows the progress of a long copy.
-                is_copying = has_repaired && clock.monotonic() > recount_at;
-                if is_copying {
+                if has_repaired && clock.monotonic() > recount_at {
+                    worker.set_period(Duration::ZERO);
                     break;
                 }
             }
@@ -169,8 +160,9 @@ impl Engine {
         let clock = &*self.storage.runtime.clock;
         // The key is the name of a volume and the fencing token of its lease.
         let mut closed_since: BTreeMap<(VolumeName, u64), Duration> = BTreeMap::new();
-        loop {
-            clock.sleep(5 * PAUSE).await;
+        let mut worker = Worker::every(&storage.runtime, "releasing unused leases of volumes", 5 * PAUSE)
+            .first_after(5 * PAUSE);
+        while worker.next_round().await {
             if !storage.is_current() {
                 continue;
             }

@@ -429,7 +429,8 @@ impl Cluster {
             if !member.wait_until(JOINED_WITHIN, || has_joined(&member)).await {
                 return Err(ClusterError::Waiting("it takes longer than 50 seconds".to_owned()));
             }
-            member.survey.survey().await;
+            // The next survey reports an error.
+            let _ = member.survey.survey().await;
             Ok(())
         })
     }
@@ -468,7 +469,8 @@ impl Cluster {
                     )));
                 }
             }
-            member.survey.survey().await;
+            // The next survey reports an error.
+            let _ = member.survey.survey().await;
             Ok(())
         })
     }

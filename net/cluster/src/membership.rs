@@ -49,7 +49,8 @@ impl MemberChanges {
         let inviting = Node::at(self.member.keyring.identity().token.addresses);
         let mut attempt = 0;
         let mut has_logged_failure = false;
-        while !self.member.stopping.is_requested() {
+        let mut worker = self.member.worker("keeping this node a member", ASK_EVERY);
+        while worker.next_round().await {
             let members = self.member.members();
             let is_known = members.is_voter(self.member.id)
                 && members.nodes.get(&self.member.id) == Some(&self.member.node);
@@ -85,7 +86,6 @@ impl MemberChanges {
                 Err(why) => tracing::debug!(%why, "the membership change is not committed yet; retrying"),
                 Ok(()) => has_logged_failure = false,
             }
-            self.member.pause(ASK_EVERY).await;
         }
     }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use dockless_meta::{LedgerError, Replica};
 use dockless_registry::InternalRegistry;
-use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger};
+use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger, Worker};
 use dockless_store::BlobStore;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -459,22 +459,20 @@ impl RaftMember {
     pub(crate) async fn keep_tables(self: Arc<Self>) {
         let mut applied = self.replica.applied();
         let mut has_failed = false;
-        while !self.stopping.is_requested() {
-            self.pause(CHECKPOINT_EVERY).await;
+        let mut worker =
+            self.worker("writing a checkpoint of the tables", CHECKPOINT_EVERY).first_after(CHECKPOINT_EVERY);
+        while worker.next_round().await {
             self.review_log_hold();
             // After a full disk, the checkpoint also makes the tables usable again.
-            let is_due = has_failed || applied.has_changed().unwrap_or(false);
-            if !is_due || self.stopping.is_requested() {
+            if !has_failed && !applied.has_changed().unwrap_or(false) {
                 continue;
             }
             let index = *applied.borrow_and_update();
             let replica = self.replica.clone();
             let done = self.runtime.blocking("raft-checkpoint", move || replica.checkpoint()).await;
-            let had_failed = has_failed;
-            has_failed = matches!(done, Ok(Err(_)));
-            if !had_failed && let Ok(Err(error)) = done {
-                tracing::error!(%error, "cannot write a checkpoint of the tables; the raft log still has the changes");
-            }
+            let Ok(done) = done else { continue };
+            has_failed = done.is_err();
+            worker.record(&done);
             if self.log.bytes() > CUT_AFTER_BYTES && !self.log_hold.is_held(self.runtime.clock.monotonic()) {
                 // Errors mean that the raft has ended, which `check` reports.
                 let _ = self.raft.trigger().snapshot().await;
@@ -493,6 +491,11 @@ impl RaftMember {
         };
         let kept_from = self.applied().saturating_sub(KEPT_ENTRIES);
         self.log_hold.review(matched, kept_from, self.log.bytes(), self.runtime.clock.monotonic());
+    }
+
+    /// A worker that ends when the member stops.
+    pub(crate) fn worker(&self, name: &'static str, period: Duration) -> Worker {
+        Worker::every(&self.runtime, name, period).until(self.stopping.clone())
     }
 
     /// Sleeps for `time`, or until the member stops.

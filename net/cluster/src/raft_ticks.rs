@@ -19,8 +19,8 @@ pub(crate) async fn pause_ticks_while_disk_hangs(volume_raft: Arc<VolumeRaft>) {
     let member = &volume_raft.member;
     let mut worked_at = member.runtime.clock.monotonic();
     let mut was_ticking = true;
-    while !member.stopping.is_requested() {
-        member.pause(CHECK_EVERY).await;
+    let mut worker = member.worker("checking whether the disk hangs", CHECK_EVERY).first_after(CHECK_EVERY);
+    while worker.next_round().await {
         let now = member.runtime.clock.monotonic();
         if member.runtime.disk_watch.check().is_ok() {
             worked_at = now;

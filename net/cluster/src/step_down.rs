@@ -13,8 +13,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// until the node stops.
 pub(crate) async fn step_down_when_stuck(volume_raft: Arc<VolumeRaft>) {
     let member = &volume_raft.member;
-    while !member.stopping.is_requested() {
-        member.pause(CHECK_EVERY).await;
+    let mut worker =
+        member.worker("checking whether this leader is stuck", CHECK_EVERY).first_after(CHECK_EVERY);
+    while worker.next_round().await {
         let is_hung = member.runtime.disk_watch.check().is_err();
         let is_unreachable =
             member.leads() && member.leader_reach.begin_step_down(member.runtime.clock.monotonic());

@@ -6,6 +6,7 @@
 //! it understands). The *roster* is the file in which this node stores the profiles. A *record* is an encoded command
 //! in the raft log.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -56,19 +57,19 @@ impl Survey {
     /// Repeats the survey until the node stops, and logs each new problem once.
     pub(crate) async fn keep_surveying(self: Arc<Self>) {
         let mut reported = Vec::new();
-        while !self.member.stopping.is_requested() {
-            self.survey().await;
+        let mut worker = self.member.worker("storing the list of members", SURVEY_EVERY);
+        while worker.next_round().await {
+            worker.record(&self.survey().await);
             let problems = self.all_problems();
             for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
                 tracing::warn!("{problem}");
             }
             reported = problems;
-            self.member.pause(SURVEY_EVERY).await;
         }
     }
 
-    /// Exchanges announcements with all other members.
-    pub(crate) async fn survey(&self) {
+    /// Exchanges announcements with all other members. Fails only if the roster cannot be saved.
+    pub(crate) async fn survey(&self) -> io::Result<()> {
         // A node is admitted once it has received the cluster's state. Read that flag first, so that `applied` includes
         // the log entry that admitted this node.
         let was_admitted = self.member.is_admitted();
@@ -136,12 +137,10 @@ impl Survey {
                 roster.records_in_use = roster.records_in_use.max(common_version);
             }
         });
-        if !self.member.stopping.is_requested()
-            && let Err(error) = self.member.roster.save().await
-        {
-            tracing::warn!(%error, "cannot store the list of members");
-        }
+        let saved =
+            if self.member.stopping.is_requested() { Ok(()) } else { self.member.roster.save().await };
         self.member.contact.note_surveyed();
+        saved
     }
 
     /// Exchanges announcements with a member. Returns its status, unless it does not answer or is refused.

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dockless_runtime::Worker;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -55,13 +56,11 @@ impl RaftMember {
 
     /// Waits for the other voters to apply the pending changes. One round of requests covers all changes that wait.
     pub(crate) async fn watch_visible(self: Arc<Self>) {
-        let mut wanted = self.visible.wanted.subscribe();
-        loop {
-            tokio::select! {
-                () = self.stopping.requested() => return,
-                changed = wanted.changed() => if changed.is_err() { return },
-            }
-            let index = *wanted.borrow_and_update();
+        let mut worker = Worker::on_demand(&self.runtime, "waiting for the members to show a change")
+            .woken_by_changes(self.visible.wanted.subscribe())
+            .until(self.stopping.clone());
+        while worker.next_round().await {
+            let index = *self.visible.wanted.borrow();
             let members = self.members();
             let skipped = self.visible.skipped.lock().clone();
             let voters =

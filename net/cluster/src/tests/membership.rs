@@ -53,7 +53,7 @@ async fn a_member_stays_when_one_that_is_behind_does_not_know_it() {
     assert!(!member(&behind).has_member(member(&new).id));
     // As if it had just lost its leader, so that it answers with confidence.
     member(&behind).note_agreement();
-    member(&new).survey.survey().await;
+    member(&new).survey.survey().await.unwrap();
     assert_eq!(member(&new).exclusion(), None);
     assert!(new.submit(sample::put("r", "alone", &["v"])).await.is_err());
 }
@@ -90,18 +90,18 @@ async fn a_record_is_used_only_when_all_members_understand_it() {
 
     // What a member announced stays in force while it is away.
     third.cluster.ledger().stop().await.unwrap();
-    leader.survey.survey().await;
+    leader.survey.survey().await.unwrap();
     let mut profile = Profile::clone(&older.profile());
     profile.versions.records = 3;
     assert!(leader.changes.check_joiner(&older.node, profile.versions).is_err());
     leader.survey.note_profile(older.id, &older.node, Some(&profile));
-    leader.survey.survey().await;
+    leader.survey.survey().await.unwrap();
     let of_version_4 = || Command::ChangeAccounts { changes: Vec::new() };
     assert!(first.submit(of_version_4()).await.unwrap_err().to_string().contains("upgrade all members"));
     first.set("meanwhile", "three").await;
     drop(older);
     let _upgraded = third.restart().await;
-    leader.survey.survey().await;
+    leader.survey.survey().await.unwrap();
     first.submit(of_version_4()).await.unwrap();
 }
 
@@ -203,7 +203,7 @@ async fn a_member_supports_no_log_that_lacks_applied_entries() {
     first.set("acknowledged", "two").await;
     second.has("acknowledged", "two").await;
     let follower = member(&second);
-    follower.survey.survey().await;
+    follower.survey.survey().await.unwrap();
     let last = Position::from(follower.log.last().unwrap());
     let earlier = Position { index: last.index - 1, ..last };
     assert!(follower.election_floor.check(Some(last.into())).is_ok());

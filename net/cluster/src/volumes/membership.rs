@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{AccountChange, Command, Ledger, LedgerError, View};
-use dockless_runtime::{ProblemKind, timeout};
+use dockless_runtime::{ProblemKind, Worker, timeout};
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
 use openraft::ChangeMembers;
@@ -104,26 +104,27 @@ impl VolumeRaft {
     /// Waits until the group is founded and starts it. Then keeps its members equal to the ledger's, until the node
     /// stops.
     pub(super) async fn keep_volume_group(self: Arc<Self>) {
-        let mut applied = self.member.replica.applied();
-        let reporter = self.member.runtime.reporter();
-        while !self.member.stopping.is_requested() {
+        let mut worker = Worker::on_demand(&self.member.runtime, "starting the raft of volumes")
+            .first_after(Duration::ZERO)
+            .woken_by_changes(self.member.replica.applied())
+            .reporting(&UNAVAILABLE)
+            .until(self.member.stopping.clone());
+        while worker.next_round().await {
             let entered = self.enter_volume_group().await;
-            reporter.record(&UNAVAILABLE, &entered);
+            worker.record(&entered);
             match entered {
                 Ok(true) => break,
-                Ok(false) => tokio::select! {
-                    () = self.member.stopping.requested() => {}
-                    changed = applied.changed() => if changed.is_err() { return },
-                },
+                Ok(false) => {}
+                // Without this pause, each change of the ledger would open the log again.
                 Err(_) => self.member.pause(30 * COMPARE_EVERY).await,
             }
         }
-        while !self.member.stopping.is_requested() {
+        worker = self.member.worker("updating the members of the raft of volumes", COMPARE_EVERY);
+        while worker.next_round().await {
             if self.member.leads() && !self.volume_members_match() {
                 let _guard = self.member.changing_members.lock().await;
                 self.align_volume_members().await;
             }
-            self.member.pause(COMPARE_EVERY).await;
         }
     }
 
