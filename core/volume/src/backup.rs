@@ -17,9 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_registry::{FrozenVolumes, VolumeSize, VolumeStorage};
-use dockless_runtime::disk::{
-    create_dir_durable, link_file, remove_durable, remove_tree, write_file_durable,
-};
+use dockless_runtime::disk::{create_dir_durable, link_file, remove_durable, remove_tree};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Disk, DiskFile, Runtime, Worker, async_trait};
 
@@ -30,7 +28,7 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::lease_file::{directories_in, lock_directory};
 use crate::name::VolumeName;
-use crate::storage::{CATALOG_FILE, Need, Storage, read_catalog};
+use crate::storage::{CATALOG_FILE, Need, Storage, catalog_file};
 use crate::store::{ReadError, Store};
 
 /// The directory of the frozen states. The subdirectory of each state is locked while it is made or copied.
@@ -148,11 +146,7 @@ impl Engine {
                 Err(error) => result.left_out.push((format!("the volume {name}"), error.to_string())),
             }
         }
-        let disk = runtime.disk.clone();
-        let path = directory.join(CATALOG_FILE);
-        runtime
-            .blocking("volumes-backup", move || write_file_durable(&*disk, &path, &catalog.encode(), true))
-            .await??;
+        catalog_file(directory.join(CATALOG_FILE)).save_async(runtime, &catalog).await?;
         Ok(FrozenVolumes { directory: Some(directory), ..result })
     }
 
@@ -312,15 +306,15 @@ pub enum State {
 
 impl Origin {
     fn catalog(&self, disk: &dyn Disk) -> Result<Option<Catalog>, Error> {
-        let newest = || read_catalog(disk, &self.directory.join(CATALOG_FILE));
-        match &self.state {
-            State::Newest => newest(),
-            State::Previous => match read_catalog(disk, &self.directory.join(PREVIOUS_FILE))? {
-                Some(previous) => Ok(Some(previous)),
-                None => newest(),
+        let newest = || catalog_file(self.directory.join(CATALOG_FILE)).load(disk);
+        Ok(match &self.state {
+            State::Newest => newest()?,
+            State::Previous => match catalog_file(self.directory.join(PREVIOUS_FILE)).load(disk)? {
+                Some(previous) => Some(previous),
+                None => newest()?,
             },
-            State::Kept(directory) => read_catalog(disk, &directory.join(CATALOG_FILE)),
-        }
+            State::Kept(directory) => catalog_file(directory.join(CATALOG_FILE)).load(disk)?,
+        })
     }
 }
 
@@ -331,7 +325,7 @@ impl Origin {
 pub fn keep_state(disk: &dyn Disk, from: &Origin, to: &Path) -> Result<(), Error> {
     let Some(catalog) = from.catalog(disk)? else { return Ok(()) };
     create_dir_durable(disk, to)?;
-    Ok(write_file_durable(disk, &to.join(CATALOG_FILE), &catalog.encode(), true)?)
+    Ok(catalog_file(to.join(CATALOG_FILE)).save(disk, &catalog)?)
 }
 
 /// Copies frozen volumes to a backup, or the volumes of a backup to a new node. Blocks.
@@ -407,12 +401,12 @@ pub fn copy_with(
     // Replace the catalog. The old catalog becomes the previous state, unless a previous state already exists.
     target.sync()?;
     create_dir_durable(&**disk, to)?;
-    let path = to.join(CATALOG_FILE);
-    let previous = to.join(PREVIOUS_FILE);
-    if let (Ok(Some(earlier)), Err(_)) = (read_catalog(&**disk, &path), disk.stat(&previous)) {
-        write_file_durable(&**disk, &previous, &earlier.encode(), true)?;
+    let newest = catalog_file(to.join(CATALOG_FILE));
+    let previous = catalog_file(to.join(PREVIOUS_FILE));
+    if let (Ok(Some(earlier)), Err(_)) = (newest.load(&**disk), disk.stat(previous.path())) {
+        previous.save(&**disk, &earlier)?;
     }
-    write_file_durable(&**disk, &path, &catalog.encode(), true)?;
+    newest.save(&**disk, &catalog)?;
     Ok(copied)
 }
 
@@ -442,7 +436,7 @@ pub fn remove_earlier(
     let mut used = BTreeSet::new();
     let own = [CATALOG_FILE, PREVIOUS_FILE].map(|name| backup.join(name));
     for catalog in kept.iter().map(|directory| directory.join(CATALOG_FILE)).chain(own) {
-        let references = read_catalog(&**disk, &catalog)?.unwrap_or_default().references();
+        let references = catalog_file(catalog).load(&**disk)?.unwrap_or_default().references();
         for (_, id) in references.into_iter().flat_map(|(_, Root { pages, .. }, _)| pages) {
             // Delete nothing if a page is unreadable: any file may be one of its chunks.
             let Ok(page) = store.read_page(id) else { return Ok(()) };

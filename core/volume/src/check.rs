@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::lease_file::LeaseFile;
 use crate::log::{scan, segment_path, segments_in};
 use crate::name::VolumeName;
-use crate::storage::{CATALOG_FILE, LOGS, read_catalog};
+use crate::storage::{CATALOG_FILE, LOGS, catalog_file};
 use crate::store::{ReadError, Store};
 
 /// The result of [`check`].
@@ -58,7 +58,7 @@ pub fn check(
 ) -> Result<Checked, Error> {
     let store = Store::new(disk.clone(), directory);
     let mut checked = Checked::default();
-    let catalog = read_catalog(&**disk, &directory.join(CATALOG_FILE))?;
+    let catalog = catalog_file(directory.join(CATALOG_FILE)).load(&**disk)?;
     // Only a node outside a cluster has a catalog file. On a member, verify every file that is present.
     let is_member = catalog.is_none();
     let present = if is_member { store.list()? } else { Vec::new() };

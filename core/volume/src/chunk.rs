@@ -10,7 +10,7 @@
 
 use std::fmt;
 
-use dockless_oci::{Algorithm, Digest, hex};
+use dockless_oci::{Algorithm, Digest};
 use serde::{Deserialize, Serialize};
 
 /// The size of a block in bytes.
@@ -43,7 +43,11 @@ impl ChunkId {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        Some(Self(hex::decode(text)?.try_into().ok()?))
+        // A file with upper-case letters in its name is not a chunk.
+        if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return None;
+        }
+        hex::FromHex::from_hex(text).ok().map(Self)
     }
 
     pub(crate) fn from_digest(digest: &Digest) -> Option<Self> {
@@ -59,7 +63,7 @@ impl ChunkId {
 
 impl fmt::Display for ChunkId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&hex::encode(&self.0))
+        formatter.write_str(&hex::encode(self.0))
     }
 }
 

@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dockless_runtime::Priority;
-use dockless_runtime::disk::{create_dir_durable, remove_tree, write_file_durable};
+use dockless_runtime::disk::remove_tree;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::catalog::{Catalog, CatalogEntry};
 use crate::chunk::{ChunkId, FILE_BYTES_MAX, Root};
 use crate::error::Error;
 use crate::lease_file::{LeaseFile, directories_in, lock_directory};
-use crate::storage::{Lacking, Storage, read_catalog};
+use crate::storage::{Lacking, Storage, catalog_file};
 use crate::store::{Pin, Pinned, ReadError};
 
 /// The maximum number of lacking files that one collection returns.
@@ -217,11 +217,8 @@ impl Storage {
         if whole.encode() == before.encode() {
             return Ok(());
         }
-        let path = self.settings.directory.join(WHOLE_FILE);
-        let written = self.store.sync().and_then(|()| {
-            create_dir_durable(&*self.runtime.disk, &self.settings.directory)?;
-            write_file_durable(&*self.runtime.disk, &path, &whole.encode(), true)
-        });
+        let file = catalog_file(self.settings.directory.join(WHOLE_FILE)).creating_directory();
+        let written = self.store.sync().and_then(|()| file.save(&*self.runtime.disk, &whole));
         // Ignore a failed write on a full disk, because the collection must go on.
         if has_room {
             written?;
@@ -232,7 +229,7 @@ impl Storage {
     /// Reads the catalog in `WHOLE_FILE`. Blocks.
     fn whole_roots(&self) -> Catalog {
         // Treat a damaged file as empty: it will be written again.
-        let read = read_catalog(&*self.runtime.disk, &self.settings.directory.join(WHOLE_FILE));
+        let read = catalog_file(self.settings.directory.join(WHOLE_FILE)).load(&*self.runtime.disk);
         read.ok().flatten().unwrap_or_default()
     }
 

@@ -7,8 +7,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Disk, DiskFile, OpenMode};
+use bytes::Bytes;
+use dockless_runtime::{Disk, DiskFile, OpenMode, StateFile};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Base, CatalogEntry, Fence};
@@ -50,9 +50,18 @@ impl LeaseFile {
         }
     }
 
+    fn file(directory: &Path) -> StateFile<Self> {
+        StateFile::with_format(
+            directory.join(FILE),
+            FILE_BYTES_MAX,
+            |lease| Ok(envelope::encode(lease, []).into()),
+            |bytes| Ok(envelope::decode(&Bytes::copy_from_slice(bytes)).ok_or("it is damaged")?.0),
+        )
+    }
+
     /// Writes the file durably. Blocks.
     pub(crate) fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-        write_file_durable(disk, &directory.join(FILE), &envelope::encode(self, []), true)
+        Self::file(directory).save(disk, self)
     }
 
     /// Reads the lease files of all logs. A damaged file yields its path as the error. A new log that has no file yet
@@ -60,13 +69,8 @@ impl LeaseFile {
     pub(crate) fn read_all(disk: &dyn Disk, logs: &Path) -> io::Result<Vec<Result<Self, PathBuf>>> {
         let mut leases = Vec::new();
         for name in directories_in(disk, logs)? {
-            let path = logs.join(name).join(FILE);
-            let decoded = match read_file(disk, &path, FILE_BYTES_MAX) {
-                Ok(bytes) => envelope::decode::<Self>(&bytes.into()),
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                Err(_) => None,
-            };
-            leases.push(decoded.map(|(lease, _)| lease).ok_or(path));
+            let file = Self::file(&logs.join(name));
+            leases.extend(file.load(disk).map_err(|_| file.path().to_owned()).transpose());
         }
         Ok(leases)
     }

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_registry::RequestContext;
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Worker, timeout};
+use dockless_runtime::{StateFile, Worker, timeout};
 use futures_util::{StreamExt as _, stream};
 
 use crate::catalog::Command;
@@ -47,18 +46,13 @@ impl Storage {
     /// Verifies all files if the last scrub ended at least `every` ago.
     async fn scrub(self: &Arc<Self>, every: Duration) -> Result<(), Error> {
         let runtime = &self.runtime;
-        let path = self.settings.directory.join(SCRUB_FILE);
+        let scrubbed = StateFile::<u64>::text(self.settings.directory.join(SCRUB_FILE), 64);
+        let last_ms = scrubbed.load_async(runtime).await.ok().flatten().unwrap_or(0);
+        if Duration::from_millis(runtime.clock.unix_ms().abs_diff(last_ms)) < every {
+            return Ok(());
+        }
         let this = self.clone();
-        let job_path = path.clone();
-        let list_if_due = move || {
-            let text = read_file(&*this.runtime.disk, &job_path, 64)
-                .ok()
-                .and_then(|text| String::from_utf8(text).ok());
-            let last_ms: u64 = text.and_then(|text| text.parse().ok()).unwrap_or(0);
-            let is_due = Duration::from_millis(this.runtime.clock.unix_ms().abs_diff(last_ms)) >= every;
-            if is_due { this.store.list() } else { Ok(Vec::new()) }
-        };
-        let files = runtime.blocking("volumes-scrub", list_if_due).await??;
+        let files = runtime.blocking("volumes-scrub", move || this.store.list()).await??;
         for file in files.iter().copied() {
             let this = self.clone();
             // Drop the result: the store remembers which files are damaged.
@@ -66,11 +60,7 @@ impl Storage {
             runtime.clock.sleep(SCRUB_PAUSE).await;
         }
         if !files.is_empty() {
-            let disk = runtime.disk.clone();
-            let now = runtime.clock.unix_ms().to_string();
-            runtime
-                .blocking("volumes-scrub", move || write_file_durable(&*disk, &path, now.as_bytes(), true))
-                .await??;
+            scrubbed.save_async(runtime, &runtime.clock.unix_ms()).await?;
             // Wake garbage collection, which finds the damaged files and starts their repair.
             self.state.send_modify(|_| {});
         }

@@ -3,14 +3,13 @@
 //!
 //! So a snapshot is accepted only with the signature of a trusted node, no matter who has pushed the snapshot.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
-use dockless_oci::{Digest, hex};
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_oci::Digest;
+use dockless_runtime::{Disk, Runtime, StateFile};
 
 use crate::error::Error;
 use crate::settings::Settings;
@@ -45,20 +44,12 @@ impl Key {
     /// Reads the key, or generates one if there is none. A generated key is not stored until [`Key::keep`] is called.
     /// Blocks.
     pub(crate) fn open(runtime: &Runtime, directory: &Path) -> Result<Self, Error> {
-        let path = directory.join(KEY_FILE);
-        let mut seed = [0; 32];
-        let damaged = || Error::Failed(format!("`{}` is not a key of 32 bytes: put it back", path.display()));
-        let is_stored = match read_file(&*runtime.disk, &path, 1024) {
-            Err(error) if error.kind() == ErrorKind::NotFound => false,
-            read => {
-                seed = read?.try_into().map_err(|_| damaged())?;
-                true
-            }
-        };
-        if !is_stored {
-            runtime.entropy.fill(&mut seed);
+        if let Some(seed) = key_file(directory).load(&*runtime.disk)? {
+            return Ok(Self::of(seed, true));
         }
-        Ok(Self::of(seed, is_stored))
+        let mut seed = [0; 32];
+        runtime.entropy.fill(&mut seed);
+        Ok(Self::of(seed, false))
     }
 
     fn of(seed: [u8; 32], is_stored: bool) -> Self {
@@ -80,8 +71,7 @@ impl Key {
     /// Makes the key and its directory durable. Calls must not overlap. Blocks.
     pub(crate) fn keep(&self, disk: &dyn Disk, settings: &Settings) -> io::Result<()> {
         if !self.is_stored.load(Ordering::Relaxed) {
-            create_dir_durable(disk, &settings.directory)?;
-            write_file_durable(disk, &settings.directory.join(KEY_FILE), &self.seed, true)?;
+            key_file(&settings.directory).save(disk, &self.seed)?;
             self.is_stored.store(true, Ordering::Relaxed);
             self.note_machine(disk, settings);
         }
@@ -100,8 +90,7 @@ impl Key {
         if let (recorded, Some(current)) = recorded_and_current_machine(disk, settings)
             && self.is_stored.load(Ordering::Relaxed)
             && recorded.as_ref() != Some(&current)
-            && let Err(error) =
-                write_file_durable(disk, &settings.directory.join(MACHINE_FILE), &current, true)
+            && let Err(error) = machine_file(settings).save(disk, &current)
         {
             tracing::warn!(%error, "cannot record the machine of the key of volumes; the next start tries again");
         }
@@ -117,25 +106,36 @@ impl Key {
     pub(crate) fn sign(&self, message: &[u8], swarm: Option<&dyn SwarmKeys>) -> String {
         let own = format!("{}:{}", self.public(), hex::encode(self.pair.sign(message).as_ref()));
         match swarm.and_then(|swarm| swarm.sign(message)) {
-            Some((key, signature)) => format!("{own},{}:{}", hex::encode(&key), hex::encode(&signature)),
+            Some((key, signature)) => format!("{own},{}:{}", hex::encode(key), hex::encode(signature)),
             None => own,
         }
     }
+}
+
+fn key_file(directory: &Path) -> StateFile<[u8; 32]> {
+    let decode =
+        |bytes: &[u8]| bytes.try_into().map_err(|_| "it is not a key of 32 bytes: put it back".into());
+    StateFile::<[u8; 32]>::with_format(directory.join(KEY_FILE), 1024, |seed| Ok(seed.to_vec()), decode)
+        .creating_directory()
+}
+
+fn machine_file(settings: &Settings) -> StateFile<Vec<u8>> {
+    StateFile::bytes(settings.directory.join(MACHINE_FILE), 1024)
 }
 
 /// The content of [`MACHINE_FILE`], and what it would be on this machine. Blocks.
 fn recorded_and_current_machine(disk: &dyn Disk, settings: &Settings) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
     let hash =
         |id: &String| Digest::sha256(format!("dockless volumes {id}").as_bytes()).hex().as_bytes().to_vec();
-    (read_file(disk, &settings.directory.join(MACHINE_FILE), 1024).ok(), settings.machine.as_ref().map(hash))
+    (machine_file(settings).load(disk).ok().flatten(), settings.machine.as_ref().map(hash))
 }
 
 /// The keys that have validly signed `message`. `signatures` is a result of [`Key::sign`].
 pub(crate) fn signers(message: &[u8], signatures: &str) -> Vec<[u8; 32]> {
     let verify = |text: &str| {
         let (key, signature) = text.split_once(':')?;
-        let key: [u8; 32] = hex::decode(key)?.try_into().ok()?;
-        let signature = hex::decode(signature)?;
+        let key: [u8; 32] = hex::decode(key).ok()?.try_into().ok()?;
+        let signature = hex::decode(signature).ok()?;
         UnparsedPublicKey::new(&ED25519, key).verify(message, &signature).ok()?;
         Some(key)
     };

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dockless_oci::{Digest, Reference, RepositoryName, Tag, hex};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{Caller, Error as RegistryError, Manifest, PutRequest, RequestContext, TagCondition};
 use dockless_runtime::Priority;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

@@ -17,15 +17,14 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
+use dockless_runtime::disk::create_dir_durable;
 use dockless_runtime::metric::{Counter, Histogram, exponential_buckets};
-use dockless_runtime::{Disk, Priority, Runtime};
+use dockless_runtime::{Priority, Runtime, StateFile};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -145,18 +144,15 @@ pub(crate) struct Storage {
     fetching: Vec<tokio::sync::Mutex<()>>,
 }
 
-/// Reads a catalog, if the file exists. Blocks.
-pub(crate) fn read_catalog(disk: &dyn Disk, path: &Path) -> Result<Option<Catalog>, Error> {
-    let bytes = match read_file(disk, path, CATALOG_BYTES_MAX) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => Bytes::from(read?),
-    };
-    Catalog::decode(&bytes).map(Some).ok_or_else(|| {
-        Error::Failed(format!(
-            "`{}` is damaged, or a later release wrote it: put its directory back from a backup, or move it away",
-            path.display()
-        ))
-    })
+pub(crate) fn catalog_file(path: PathBuf) -> StateFile<Catalog> {
+    const DAMAGED: &str =
+        "it is damaged, or a later release wrote it: put its directory back from a backup, or move it away";
+    StateFile::with_format(
+        path,
+        CATALOG_BYTES_MAX,
+        |catalog| Ok(catalog.encode().into()),
+        |bytes| Ok(Catalog::decode(&Bytes::copy_from_slice(bytes)).ok_or(DAMAGED)?),
+    )
 }
 
 impl Storage {
@@ -169,7 +165,7 @@ impl Storage {
             // Sync the directory, because the previous process may have died before its catalog was durable.
             disk.sync_dir(directory)?;
         }
-        let own = read_catalog(disk, &directory.join(CATALOG_FILE))?;
+        let own = catalog_file(directory.join(CATALOG_FILE)).load(disk)?;
         let has_catalog = own.is_some();
         // Only a node without volumes gets a new key. With volumes, the disk may just have moved to another machine,
         // and the users of the volumes still refer to the old key.
@@ -219,7 +215,7 @@ impl Storage {
             for entry in catalog.volumes.values_mut() {
                 entry.lease = None;
             }
-            write_file_durable(disk, &aside.join(CATALOG_FILE), &catalog.encode(), true)?;
+            catalog_file(aside.join(CATALOG_FILE)).save(disk, &catalog)?;
         } else if disk.stat(&self.logs()).is_ok() {
             disk.rename(&self.logs(), &aside.join(LOGS))?;
         }
@@ -295,7 +291,7 @@ impl Storage {
         let forget = move || {
             let _writing = this.writing.lock();
             if this.replicas().is_some() {
-                remove_durable(&*this.runtime.disk, &this.settings.directory.join(CATALOG_FILE))?;
+                catalog_file(this.settings.directory.join(CATALOG_FILE)).remove(&*this.runtime.disk)?;
                 this.state.send_modify(|state| state.own = None);
             }
             Ok(())
@@ -357,7 +353,7 @@ impl Storage {
             // On a full disk, free the ballast (space that is reserved for emergencies), so that the catalog fits.
             self.runtime.budget.release_ballast();
             self.key().keep(disk, &self.settings)?;
-            write_file_durable(disk, &directory.join(CATALOG_FILE), &catalog.encode(), true)?;
+            catalog_file(directory.join(CATALOG_FILE)).save(disk, &catalog)?;
             self.state.send_modify(|state| state.own = Some(catalog));
         }
         Ok(Some(outcome))

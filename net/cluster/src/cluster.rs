@@ -6,7 +6,6 @@
 
 mod registry;
 
-use dockless_runtime::disk::write_file_durable;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -19,7 +18,7 @@ use dockless_registry::InternalRegistry;
 use dockless_rest::guests::KnownMember;
 use dockless_rest::nodes::{ClusterMember, ClusterStatus};
 use dockless_runtime::disk::remove_tree;
-use dockless_runtime::{BoxFuture, Listener, Network, Runtime};
+use dockless_runtime::{BoxFuture, Listener, Network, Runtime, StateFile};
 use dockless_store::BlobStore;
 use dockless_transport::{GuestStream, SECRET_BYTES, Secret, SecureChannel, StartError};
 use dockless_volume::Engine;
@@ -542,10 +541,8 @@ impl Cluster {
         // Record the removal durably.
         member.roster.save().await?;
         self.has_left.store(true, Ordering::SeqCst);
-        let disk = self.runtime.disk.clone();
-        let file = self.directory.with_file_name(REMOVED_FILE);
-        let note = move || write_file_durable(&*disk, &file, b"", false);
-        self.runtime.blocking("note the removal", note).await.map_err(io::Error::other)??;
+        let marker = StateFile::marker(self.directory.with_file_name(REMOVED_FILE)).public();
+        marker.save_async(&self.runtime, &()).await?;
 
         // Stop the member. Readers keep seeing its last state.
         let ledger = self.ledger();

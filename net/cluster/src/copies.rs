@@ -8,7 +8,6 @@ mod confirmation;
 mod file_check;
 
 use std::collections::{BTreeSet, HashSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use dockless_meta::{Event, EventFollower, LedgerError, PutManifest, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::Error;
-use dockless_runtime::Job;
+use dockless_runtime::{Job, StateFile};
 use dockless_store::Sharing;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -140,7 +139,7 @@ pub(crate) struct BlobCopies {
     /// When a slow check of all files ended, and the last entry that it covered.
     pub(crate) slow_check: tokio::sync::Mutex<Option<(Duration, u64)>>,
     /// The file that records the last blob that an unfinished file check has reached.
-    pub(crate) check_cursor: PathBuf,
+    pub(crate) check_cursor: StateFile<Digest>,
     pub(crate) confirmations: Confirmations,
     pub(crate) acknowledge: Acknowledge,
 }

@@ -4,9 +4,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use dockless_oci::hex;
-use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, FormatError, Runtime, StateFile};
 use dockless_transport::{NodeKey, SECRET_BYTES, Secret};
 use serde::{Deserialize, Serialize};
 
@@ -83,43 +81,44 @@ impl Identity {
         NodeKey::from_seed(self.seed)
     }
 
+    fn file(directory: &Path) -> StateFile<Self> {
+        let decode =
+            |bytes: &[u8]| Ok(Self::parse(bytes).ok_or("it is damaged, or a later release wrote it")?);
+        StateFile::with_format(directory.join(FILE), FILE_BYTES_MAX, Self::encode, decode)
+            .creating_directory()
+    }
+
     /// Reads the identity; `None` if the node is in no cluster. Blocks.
     pub(crate) fn read(runtime: &Runtime, directory: &Path) -> io::Result<Option<Self>> {
-        let path = directory.join(FILE);
-        let bytes = match read_file(&*runtime.disk, &path, FILE_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read?,
-        };
-        let bad = || {
-            let what = format!("{} is damaged, or a later release wrote it", path.display());
-            io::Error::new(ErrorKind::InvalidData, what)
-        };
-        Self::parse(&bytes).map(Some).ok_or_else(bad)
+        Self::file(directory).load(&*runtime.disk)
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let stored =
             serde_json::from_slice::<Stored>(bytes).ok().filter(|stored| stored.version == VERSION)?;
-        let seed = hex::decode(&stored.key)?.try_into().ok()?;
+        let seed = hex::decode(&stored.key).ok()?.try_into().ok()?;
         let staged = stored.staged.into_iter().map(Secret).collect();
         Some(Self { id: stored.id, seed, token: stored.token.parse().ok()?, staged })
     }
 
     /// Removes the identity durably. From then on the node is in no cluster. Blocks.
     pub(crate) fn forget(runtime: &Runtime, directory: &Path) -> io::Result<()> {
-        remove_durable(&*runtime.disk, &directory.join(FILE))
+        Self::file(directory).remove(&*runtime.disk)
     }
 
     /// Writes the identity durably. From then on the node is in the cluster. Blocks.
     pub(crate) fn write(&self, runtime: &Runtime, directory: &Path) -> io::Result<()> {
-        create_dir_durable(&*runtime.disk, directory)?;
+        Self::file(directory).save(&*runtime.disk, self)
+    }
+
+    fn encode(&self) -> Result<Vec<u8>, FormatError> {
         let stored = Stored {
             version: VERSION,
             id: self.id,
-            key: hex::encode(&self.seed),
+            key: hex::encode(self.seed),
             token: self.token.to_string(),
             staged: self.staged.iter().map(|secret| secret.0).collect(),
         };
-        write_file_durable(&*runtime.disk, &directory.join(FILE), &serde_json::to_vec(&stored)?, true)
+        Ok(serde_json::to_vec(&stored)?)
     }
 }

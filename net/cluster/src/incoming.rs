@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{Replica, snapshot};
-use dockless_runtime::disk::{create_dir_durable, read_file, remove_tree, write_all_at, write_file_durable};
-use dockless_runtime::{Disk, DiskFile, OpenMode, timeout};
+use dockless_runtime::disk::{create_dir_durable, remove_tree, write_all_at};
+use dockless_runtime::{Disk, DiskFile, OpenMode, StateFile, timeout};
 use dockless_transport::PeerStream;
 use openraft::alias::SnapshotMetaOf;
 use openraft::{Snapshot, SnapshotMeta};
 use tokio::io::AsyncReadExt as _;
 
-use crate::entry::{AppliedLog, LogId, Types, Vote, from_json, to_json};
+use crate::entry::{AppliedLog, LogId, Types, Vote};
 use crate::machine::State;
 use crate::message::{self, Answer, REPORT_EVERY, Transfer};
 use crate::server::Responder;
@@ -29,14 +29,15 @@ const SAVED_EVERY: u64 = 16 << 20;
 
 /// The progress file, which is beside the snapshot. It holds a [`Transfer`], whose offset says how much of the snapshot
 /// is synced.
-const RECEIVED: &str = "received.json";
+fn progress_file(directory: &Path) -> StateFile<Transfer> {
+    StateFile::json(directory.join("received.json"), 1024).public()
+}
 
 /// Returns how many bytes of the snapshot `id` are durable. Without a readable progress file, returns 0, so that the
 /// transfer begins again.
 fn received(disk: &dyn Disk, directory: &Path, id: u64) -> u64 {
-    let bytes = read_file(disk, &directory.join(RECEIVED), 1024).unwrap_or_default();
-    match from_json::<Transfer>(&bytes, "progress of a snapshot") {
-        Ok(saved) if saved.id == id => saved.offset,
+    match progress_file(directory).load(disk) {
+        Ok(Some(saved)) if saved.id == id => saved.offset,
         _ => 0,
     }
 }
@@ -136,10 +137,9 @@ impl Responder {
             let is_last_piece = read.is_err() || offset == bytes;
             if is_last_piece || offset - saved_offset >= SAVED_EVERY {
                 let file = file.clone();
-                let record = to_json(&Transfer { id, offset });
                 let save = move |disk: &dyn Disk, directory: &Path| {
                     file.sync_data()?;
-                    write_file_durable(disk, &directory.join(RECEIVED), &record, false)
+                    progress_file(directory).save(disk, &Transfer { id, offset })
                 };
                 self.in_snapshots(save).await?;
                 saved_offset = offset;

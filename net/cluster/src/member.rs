@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use dockless_meta::{LedgerError, Replica};
-use dockless_runtime::{Runtime, shutdown};
+use dockless_runtime::{Runtime, StateFile, shutdown};
 use parking_lot::Mutex;
 
 use crate::backlog::Backlog;
@@ -182,7 +182,7 @@ impl Member {
             member: member.clone(),
             volume_raft: volume_raft.clone(),
             slow_check: tokio::sync::Mutex::default(),
-            check_cursor: directory.join("check-cursor"),
+            check_cursor: StateFile::text(directory.join("check-cursor"), 1024).public(),
             confirmations: Confirmations::default(),
             acknowledge,
         });

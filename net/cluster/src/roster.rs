@@ -1,11 +1,10 @@
 //! The roster: what a member has learned outside the raft log and must still know after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
-use dockless_runtime::Runtime;
-use dockless_runtime::disk::{read_file, write_file_durable};
+use dockless_runtime::{Runtime, StateFile};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
@@ -66,7 +65,7 @@ pub(crate) struct Roster {
 /// A roster and its file.
 pub(crate) struct RosterFile {
     runtime: Runtime,
-    path: PathBuf,
+    file: StateFile<Roster>,
     pub(crate) current: watch::Sender<Roster>,
     /// The roster as it is in the file.
     saved: Mutex<Roster>,
@@ -74,16 +73,15 @@ pub(crate) struct RosterFile {
 
 impl RosterFile {
     pub(crate) async fn open(runtime: &Runtime, directory: &Path) -> io::Result<Self> {
-        let path = directory.join(FILE);
-        let disk = runtime.disk.clone();
-        let file_path = path.clone();
-        let read = runtime.blocking("read the roster", move || read_file(&*disk, &file_path, FILE_BYTES_MAX));
-        let roster = match read.await.map_err(io::Error::other)? {
-            Err(error) if error.kind() == ErrorKind::NotFound => Roster::default(),
-            read => from_json(&read?, FILE)?,
-        };
+        let file = StateFile::with_format(
+            directory.join(FILE),
+            FILE_BYTES_MAX,
+            |roster: &Roster| Ok(to_json(roster)),
+            |bytes| Ok(from_json(bytes, "roster")?),
+        );
+        let roster = file.load_async(runtime).await?.unwrap_or_default();
         let current = watch::Sender::new(roster.clone());
-        Ok(Self { runtime: runtime.clone(), path, current, saved: Mutex::new(roster) })
+        Ok(Self { runtime: runtime.clone(), file, current, saved: Mutex::new(roster) })
     }
 
     pub(crate) fn get(&self) -> watch::Ref<'_, Roster> {
@@ -100,11 +98,7 @@ impl RosterFile {
         let mut saved = self.saved.lock().await;
         let roster = self.get().clone();
         if roster != *saved {
-            let disk = self.runtime.disk.clone();
-            let path = self.path.clone();
-            let bytes = to_json(&roster);
-            let write = move || write_file_durable(&*disk, &path, &bytes, true);
-            self.runtime.blocking("write the roster", write).await.map_err(io::Error::other)??;
+            self.file.save_async(&self.runtime, &roster).await?;
             *saved = roster;
         }
         Ok(())

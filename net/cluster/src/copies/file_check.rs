@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::Digest;
-use dockless_runtime::disk::{read_file, remove_durable, write_file_durable};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::oneshot;
 
@@ -57,7 +56,7 @@ async fn check_all(copies: &BlobCopies) -> BTreeSet<Digest> {
     let job = member.runtime.job("copies of the cluster's blobs");
     loop {
         job.begin_step("blobs checked", member.replica.view().totals().ok().map(|totals| totals.blobs));
-        let start = read_cursor(copies).await;
+        let start = copies.check_cursor.load_async(&member.runtime).await.ok().flatten();
         let clock = &member.runtime.clock;
         let mut uncopied = BTreeSet::new();
         let mut after = start.clone();
@@ -102,24 +101,13 @@ async fn check_all(copies: &BlobCopies) -> BTreeSet<Digest> {
     }
 }
 
-async fn read_cursor(copies: &BlobCopies) -> Option<Digest> {
-    let member = &copies.member;
-    let disk = member.runtime.disk.clone();
-    let path = copies.check_cursor.clone();
-    let read = member.runtime.blocking("read a cursor", move || read_file(&*disk, &path, 1024)).await;
-    let Ok(Ok(bytes)) = read else { return None };
-    Digest::parse(&String::from_utf8_lossy(&bytes)).ok()
-}
-
 async fn save_cursor(copies: &BlobCopies, cursor: Option<Digest>) {
-    let member = &copies.member;
-    let disk = member.runtime.disk.clone();
-    let path = copies.check_cursor.clone();
-    let save = move || match cursor {
-        Some(cursor) => write_file_durable(&*disk, &path, cursor.as_str().as_bytes(), false),
-        None => remove_durable(&*disk, &path),
+    let runtime = &copies.member.runtime;
+    let saving = match cursor {
+        Some(cursor) => copies.check_cursor.save_async(runtime, &cursor),
+        None => copies.check_cursor.remove_async(runtime),
     };
-    if let Ok(Err(error)) = member.runtime.blocking("save a cursor", save).await {
+    if let Err(error) = saving.await {
         tracing::debug!(%error, "cannot save how far the check of the blobs is");
     }
 }

@@ -9,13 +9,12 @@
 //! ```
 
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, Runtime, StateFile};
 use dockless_volume::{Engine, Outcome};
 use futures_util::{Stream, TryStreamExt as _};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -47,7 +46,7 @@ pub(crate) struct VolumeMachine {
 struct Saved {
     runtime: Runtime,
     engine: Arc<Engine>,
-    path: PathBuf,
+    file: StateFile<(Meta, Bytes)>,
     state: Mutex<Option<(Meta, Bytes)>>,
     /// Held while the file is written.
     writing: Mutex<()>,
@@ -70,15 +69,9 @@ impl Saved {
             // Release the reserved disk space (the ballast), so that this write succeeds on a full disk. Chunks of
             // volume data that were replaced can be deleted only after this write.
             this.runtime.budget.release_ballast();
-            let progress = to_json(&AppliedLog::new(meta.last_log_id, &meta.last_membership));
-            let length = u32::try_from(progress.len()).map_err(io::Error::other)?.to_le_bytes();
-            write_file_durable(
-                &*this.runtime.disk,
-                &this.path,
-                &[&length, &progress[..], &state].concat(),
-                true,
-            )?;
-            *this.state.lock() = Some((meta, state));
+            let saved = (meta, state);
+            this.file.save(&*this.runtime.disk, &saved)?;
+            *this.state.lock() = Some(saved);
             Ok::<(), io::Error>(())
         };
         loop {
@@ -93,7 +86,12 @@ impl Saved {
     }
 }
 
-fn decode(bytes: &Bytes) -> Result<(Meta, Bytes), FormatError> {
+fn encode((meta, state): &(Meta, Bytes)) -> Result<Vec<u8>, dockless_runtime::FormatError> {
+    let progress = to_json(&AppliedLog::new(meta.last_log_id, &meta.last_membership));
+    Ok([&u32::try_from(progress.len())?.to_le_bytes(), &progress[..], state].concat())
+}
+
+fn decode(bytes: &[u8]) -> Result<(Meta, Bytes), FormatError> {
     let what = "state of volumes";
     let (length, rest) = bytes.split_first_chunk().ok_or(FormatError(what))?;
     let (progress, state) =
@@ -103,14 +101,11 @@ fn decode(bytes: &Bytes) -> Result<(Meta, Bytes), FormatError> {
         last_log_id: progress.applied.map(LogId::from),
         last_membership: progress.membership()?,
     };
-    Ok((meta, bytes.slice_ref(state)))
+    Ok((meta, Bytes::copy_from_slice(state)))
 }
 
-fn read_state(disk: &dyn Disk, path: &Path) -> io::Result<Option<(Meta, Bytes)>> {
-    match read_file(disk, path, FILE_BYTES_MAX) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => Ok(Some(decode(&read?.into())?)),
-    }
+fn state_file(directory: &Path) -> StateFile<(Meta, Bytes)> {
+    StateFile::with_format(directory.join(FILE), FILE_BYTES_MAX, encode, |bytes| Ok(decode(bytes)?))
 }
 
 /// The last [`Engine::state`] that a stopped member has saved in the `directory` of its cluster. Blocks.
@@ -118,7 +113,7 @@ fn read_state(disk: &dyn Disk, path: &Path) -> io::Result<Option<(Meta, Bytes)>>
 /// # Errors
 /// If the file cannot be read.
 pub fn saved_volumes(disk: &dyn Disk, directory: &Path) -> io::Result<Option<Bytes>> {
-    Ok(read_state(disk, &directory.join(super::DIRECTORY).join(FILE))?.map(|(_, state)| state))
+    Ok(state_file(&directory.join(super::DIRECTORY)).load(disk)?.map(|(_, state)| state))
 }
 
 impl VolumeMachine {
@@ -129,15 +124,15 @@ impl VolumeMachine {
         directory: &Path,
         tickets: Arc<Tickets<Outcome>>,
     ) -> io::Result<Self> {
-        let path = directory.join(FILE);
+        let file = state_file(directory);
         // Sync the directory: the previous process may have died before the file was durable.
         runtime.disk.sync_dir(directory)?;
-        let state = read_state(&*runtime.disk, &path)?;
+        let state = file.load(&*runtime.disk)?;
         engine.install(state.as_ref().map(|(_, state)| state))?;
         let meta: Meta = state.as_ref().map(|(meta, _)| meta.clone()).unwrap_or_default();
         let applied = watch::Sender::new(meta.last_log_id.map_or(0, |id| id.index));
         let saved =
-            Arc::new(Saved { runtime, engine, path, state: Mutex::new(state), writing: Mutex::default() });
+            Arc::new(Saved { runtime, engine, file, state: Mutex::new(state), writing: Mutex::default() });
         Ok(Self { saved, tickets, meta, applied, begun: Arc::default() })
     }
 

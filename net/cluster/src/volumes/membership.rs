@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::{AccountChange, Command, Ledger, LedgerError, View};
-use dockless_runtime::{ProblemKind, Worker, timeout};
+use dockless_runtime::{Backoff, ProblemKind, Worker, timeout};
 use futures_util::FutureExt as _;
 use futures_util::future::select_ok;
 use openraft::ChangeMembers;
@@ -107,6 +107,7 @@ impl VolumeRaft {
         let mut worker = Worker::on_demand(&self.member.runtime, "starting the raft of volumes")
             .first_after(Duration::ZERO)
             .woken_by_changes(self.member.replica.applied())
+            .retrying(Backoff::new(COMPARE_EVERY, COMPARE_EVERY))
             .reporting(&UNAVAILABLE)
             .until(self.member.stopping.clone());
         while worker.next_round().await {
