@@ -228,7 +228,7 @@ async fn without_a_usable_delta_the_whole_layer_arrives() {
         assert_eq!((deltas(&node, "received").await, deltas(&node, "failed").await), (0, failures));
     };
     tokio::join!(
-        // An earlier release takes the path for an invalid digest.
+        // Another registry takes the path for an invalid digest.
         attempt(Some((&b".delta?"[..], &b".other?"[..])), "2", &new, 0),
         attempt(Some((b"Gsha256:", b"Gsha512:")), "2", &new, 1),
         attempt(None, "3", &unrelated, 0),

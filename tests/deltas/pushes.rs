@@ -55,21 +55,15 @@ async fn a_rebuilt_layer_is_pushed_as_a_delta() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_whose_delta_is_not_taken_sends_the_layer() {
     let [old, new] = [1, 2].map(|version| release(Packing::Gzip, version));
-    let attempt = async |replaced| {
-        let link = Arc::new(Link { is_slow: true.into(), replaced: Some(replaced), ..Link::default() });
-        let (server, agent, password) = behind(&link).await;
-        let client = agent.client().with_basic("alice", &password);
-        client.push_image("alice/app", Some("1"), &old).await;
-        percent(&link, &old);
-        client.push_image("alice/app", Some("2"), &new).await;
-        assert!((100..120).contains(&percent(&link, &new)));
-        pull(&server.client().with_basic("alice", &password), "alice/app", "2", &new).await;
-    };
-    // An earlier release takes the path for an invalid digest.
-    tokio::join!(
-        Box::pin(attempt((&b".similar"[..], &b".unknown"[..]))),
-        Box::pin(attempt((b"Gsha256:", b"Gsha512:")))
-    );
+    let replaced = Some((&b"Gsha256:"[..], &b"Gsha512:"[..]));
+    let link = Arc::new(Link { is_slow: true.into(), replaced, ..Link::default() });
+    let (server, agent, password) = behind(&link).await;
+    let client = agent.client().with_basic("alice", &password);
+    client.push_image("alice/app", Some("1"), &old).await;
+    percent(&link, &old);
+    client.push_image("alice/app", Some("2"), &new).await;
+    assert!((100..120).contains(&percent(&link, &new)));
+    pull(&server.client().with_basic("alice", &password), "alice/app", "2", &new).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,10 +2,8 @@
 
 use dockless_common::call::Call;
 use dockless_common::connection::proxy::RequestOrigin;
-use dockless_common::error::ApiError;
 use dockless_common::reply;
-use dockless_oci::ErrorCode;
-use http::{HeaderMap, HeaderName, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderName, Uri, header};
 
 use crate::{Agent, Answer, forward};
 
@@ -30,11 +28,8 @@ impl Agent {
         headers.extend(call.headers.get(FORWARDED_PREFIX).map(|prefix| (FORWARDED_PREFIX, prefix.clone())));
         own_cookies(call.headers).iter().for_each(|cookies| reply::set(headers, header::COOKIE, cookies));
         let mut answer = self.send(request, false).await.map_err(|why| self.unreachable(why))?;
-        if answer.headers_mut().remove(reply::AGENT).is_none() && answer.status() == StatusCode::NOT_FOUND {
-            let message = "the member of this guest runs an earlier release, which answers only /v2: upgrade it, or \
-                           run that on a member";
-            return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, ErrorCode::Unsupported, message));
-        }
+        // Members set it for guests of 0.4.0.
+        answer.headers_mut().remove(reply::AGENT);
         forward::relay(call, answer).await
     }
 }

@@ -14,7 +14,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{DELTA_MEDIA_TYPE, DeltaAnswer, LayerDelta, LinkSpeed, PushedLayers, SIMILAR_SUFFIX};
+use dockless_registry::{DELTA_MEDIA_TYPE, LayerDelta, LinkSpeed, PushedLayers};
 use futures_util::future::Either;
 use futures_util::lock::Mutex;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
@@ -211,7 +211,7 @@ impl Push<'_> {
             size.unwrap_or(layer.received)
         };
         for base in layers.bases(Some(size)).await.into_iter().take(BASES_TRIED) {
-            if self.takes_delta_from(repository, &base.0).await
+            if self.cluster_has(repository, &base.0).await
                 && let Some(delta) = layers.delta(&base, size).await
             {
                 return Ok(Some((delta, size)));
@@ -220,18 +220,9 @@ impl Push<'_> {
         Ok(None)
     }
 
-    /// An earlier release would take the windows for the layer. It does not list similar layers either.
-    async fn takes_delta_from(&self, repository: &RepositoryName, base: &Digest) -> bool {
-        let uri = |suffix: &str| format!("/v2/{repository}/blobs/{base}{suffix}").parse::<Uri>();
-        let (Ok(blob), Ok(similar)) = (uri(""), uri(SIMILAR_SUFFIX)) else { return false };
-        let asking =
-            futures_util::future::try_join(self.ask(Method::HEAD, &blob), self.ask(Method::GET, &similar));
-        let Ok((blob, similar)) = asking.await else { return false };
-        let (status, content_type) = (similar.status().as_u16(), similar.headers().get(header::CONTENT_TYPE));
-        let listed = DeltaAnswer::of_response(status, content_type.map(HeaderValue::as_bytes), ());
-        // Read to its end, so that the connection is used again.
-        drop(forward::collect(similar.into_body()).await);
-        blob.status().is_success() && listed == DeltaAnswer::Windows(())
+    async fn cluster_has(&self, repository: &RepositoryName, base: &Digest) -> bool {
+        let Ok(blob) = format!("/v2/{repository}/blobs/{base}").parse() else { return false };
+        self.ask(Method::HEAD, &blob).await.is_ok_and(|answer| answer.status().is_success())
     }
 
     /// The offset of the upload and its location, or the response that refuses them.

@@ -145,7 +145,7 @@ impl ObjectLocks {
         result
     }
 
-    /// The arbiter's answer; `None` if it is silent. All members pass over those of release 0.3.0.
+    /// The arbiter's answer; `None` if it is silent. A member that does not share the accounts is passed over.
     async fn ask(&self, request: &LeaseRequest) -> Option<bool> {
         let jobs = self.registry.jobs();
         let workers = jobs.workers();

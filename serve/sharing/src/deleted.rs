@@ -29,7 +29,7 @@ pub(crate) type Released = Vec<Arc<OwnedFd>>;
 #[derive(Default)]
 pub(crate) struct DeletedFiles {
     files: HashMap<u64, DeletedFile>,
-    /// The clients that report. Those of release 0.3.0 do not.
+    /// The clients that have reported in their session.
     clients: BTreeSet<ClientId>,
     ticks: u64,
     /// Counts deletions and uses.

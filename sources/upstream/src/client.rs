@@ -346,15 +346,17 @@ impl UpstreamClient {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if self.is_direct => {
                 Err(self.unavailable("requires a login: `swarm.beside` only supports public registries"))
             }
-            StatusCode::LOOP_DETECTED if self.is_direct => Err(self.unavailable(
-                "is a node of Dockless: join its swarm instead of naming it in `swarm.beside`",
+            StatusCode::LOOP_DETECTED if self.is_direct => Err(self
+                .unavailable("is a node of Dockless: join its swarm instead of naming it in `swarm.beside`")),
+            status if status.is_redirection() && self.is_direct => Err(self.unavailable(
+                "redirects clients, which is not supported: disable redirects in its configuration",
             )),
-            status if status.is_redirection() && self.is_direct => Err(self
-                .unavailable("redirects clients, which is not supported: disable redirects in its configuration")),
-            StatusCode::UNAUTHORIZED if matches!(self.cluster, Some((_, ClusterLogin::Agent(_)))) => Err(self.refused(
-                "does not accept `agent.token`, so layers are not shared: upgrade it if it is older than this agent, \
-                 and get the token with `dockless cluster token --agent`",
-            )),
+            StatusCode::UNAUTHORIZED if matches!(self.cluster, Some((_, ClusterLogin::Agent(_)))) => {
+                Err(self.refused(
+                    "does not accept `agent.token`, so layers are not shared: get the token with \
+                     `dockless cluster token --agent`",
+                ))
+            }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let repository = request.repository;
                 if let Some(error) = Box::pin(self.rejected_login(repository)).await {

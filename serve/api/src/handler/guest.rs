@@ -62,7 +62,7 @@ impl Handler {
                 let answered = Box::pin(self.answer_user_of_guest(path, query, request)).await;
                 let mut response =
                     answered.unwrap_or_else(|error| error.naming_member(&self.registry).into_response());
-                // Earlier releases answer 404 here.
+                // A guest of 0.4.0 takes a 404 without this header for a member that is too old.
                 reply::set(response.headers_mut(), reply::AGENT, "1");
                 Ok(response)
             }

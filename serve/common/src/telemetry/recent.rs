@@ -72,10 +72,8 @@ enum Message {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Filter {
     /// Only those of this kind, or group of kinds.
-    #[serde(default)]
     pub kind: Option<String>,
     /// Whether the accepted uploads of blobs are left out. The push of their manifest stands for them.
-    #[serde(default)]
     pub omits_uploads: bool,
     /// Only those of this user.
     pub user: Option<String>,
