@@ -1,6 +1,7 @@
 //! The semantics of lists: prefix, delimiter, marker and limit, over names in byte order.
 
 use dockless_meta::ObjectEntry;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The most items of one page, as at Amazon.
 pub(crate) const ITEMS_MAX: usize = 1_000;
@@ -99,16 +100,9 @@ pub(crate) fn list<E>(
 
 /// Percent-encodes a name for `encoding-type=url`, which clients ask for because XML cannot hold every character.
 pub(crate) fn encode(name: &str) -> String {
-    let mut encoded = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' | b'/' => {
-                encoded.push(char::from(byte));
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 #[cfg(test)]

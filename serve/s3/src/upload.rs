@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use dockless_common::query::percent_decode;
 use dockless_oci::{Algorithm, hex};
 use dockless_registry::{Action, Caller, Registry, SMALL_BYTES_MAX, UploadId};
 use dockless_runtime::Runtime;
@@ -295,21 +296,10 @@ pub(crate) fn check_tags(tags: Vec<(String, String)>) -> S3Result<BTreeMap<Strin
     Ok(tags)
 }
 
-/// Decodes a part of a query.
+/// Decodes a part of a query; `None` if a `%` lacks its two digits.
 fn decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let digits = [rest.next()?, rest.next()?].map(|digit| digit.to_ascii_lowercase());
-                *hex::decode(std::str::from_utf8(&digits).ok()?)?.first()?
-            }
-            other => other,
-        });
-    }
-    String::from_utf8(bytes).ok()
+    let has_digits = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if text.split('%').skip(1).all(has_digits) { percent_decode(text, true) } else { None }
 }
 
 #[cfg(test)]

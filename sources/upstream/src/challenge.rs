@@ -1,4 +1,6 @@
 //! Parses `WWW-Authenticate` (RFC 9110, section 11.6.1; Docker's token specification).
+//!
+//! The parser is lenient, unlike the crate `http-auth`: registries send values with `/` and `:` without quotes.
 
 use http::{HeaderMap, header};
 
@@ -96,6 +98,7 @@ mod tests {
         check(&["Basic realm=\"a, b\", Bearer realm=\"/token\""], bearer("/token", None, None));
         check(&["Basic realm=x", "Bearer realm=\"/token\""], bearer("/token", None, None));
         check(&["Basic realm=\"Registry Realm\""], Some(Challenge::Basic));
+        check(&["Basic realm=/"], Some(Challenge::Basic));
         check(&["basic"], Some(Challenge::Basic));
     }
 

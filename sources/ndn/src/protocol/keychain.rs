@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dockless_oci::hex;
 use serde::Deserialize;
 
 use super::identity::{Identity, key_name};
@@ -60,13 +59,12 @@ struct StoredCertificate {
 /// If there is no such key, or it cannot be used.
 pub fn identity(keys: &[u8], certificates: &[u8], wanted: &Name) -> Result<Identity, KeychainError> {
     let keys: BTreeMap<String, StoredKey> = serde_json::from_slice(keys)?;
-    let keys = keys.iter().filter_map(|(name, key)| {
-        Some((Name::decode(hex::decode(&name.to_ascii_lowercase())?.into()).ok()?, key))
-    });
+    let keys =
+        keys.iter().filter_map(|(name, key)| Some((Name::decode(hex::decode(name).ok()?.into()).ok()?, key)));
     let keys: Vec<(Name, &StoredKey)> = keys.collect();
     let certificates: BTreeMap<String, StoredCertificate> = serde_json::from_slice(certificates)?;
     let certificates: Vec<Data> = (certificates.values())
-        .filter_map(|one| Data::decode(&hex::decode(&one.cert_buffer.to_ascii_lowercase())?.into()).ok())
+        .filter_map(|one| Data::decode(&hex::decode(&one.cert_buffer).ok()?.into()).ok())
         .collect();
     let is_self_signed =
         |name: &Name| name.components().nth(name.len() - 2).is_some_and(|one| one.value == b"self");

@@ -194,10 +194,7 @@ fn component(text: &str) -> Option<(u32, Vec<u8>)> {
         return Some((*kind, bytes[8 - used..].to_vec()));
     }
     if let Some((_, kind)) = DIGESTS.iter().find(|(name, _)| *name == prefix) {
-        let digits = |at: usize| u8::from_str_radix(rest.get(at..at + 2)?, 16).ok();
-        let hex = rest.len() == 64 && rest.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let digest: Option<Vec<u8>> = if hex { (0..64).step_by(2).map(digits).collect() } else { None };
-        return Some((*kind, digest?));
+        return Some((*kind, hex::decode(rest).ok().filter(|digest| digest.len() == 32)?));
     }
     let kind = prefix.parse().ok().filter(|kind| (1..=KIND_MAX).contains(kind))?;
     Some((kind, unescape(rest)?))
@@ -230,8 +227,7 @@ impl fmt::Debug for Name {
 impl fmt::Display for Component<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some((prefix, _)) = DIGESTS.iter().find(|(_, kind)| *kind == self.kind) {
-            write!(f, "{prefix}=")?;
-            return self.value.iter().try_for_each(|byte| write!(f, "{byte:02x}"));
+            return write!(f, "{prefix}={}", hex::encode(self.value));
         }
         let number = tlv::number(self.value).ok();
         let number = number.filter(|number| tlv::shortest(*number).1 == self.value.len());

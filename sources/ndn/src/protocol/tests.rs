@@ -16,8 +16,7 @@ fn vector(wanted: &str) -> &'static str {
 }
 
 fn bytes(name: &str) -> Bytes {
-    let hex = vector(name);
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+    hex::decode(vector(name)).unwrap().into()
 }
 
 fn name(text: &str) -> Name {
