@@ -6,10 +6,10 @@ use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_runtime::{ProblemKind, Runtime, timeout};
+use dockless_runtime::{ProblemKind, Reporter, Runtime, Worker, timeout};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::Channel;
@@ -43,6 +43,8 @@ pub struct Daemon {
     socket: PathBuf,
     holder_command: Box<dyn Fn() -> Command + Send + Sync>,
     state: Mutex<State>,
+    /// Lists [`NO_PERMANENT_HOLDER`].
+    reporter: Reporter,
 }
 
 #[derive(Default)]
@@ -87,14 +89,17 @@ impl Daemon {
         socket: PathBuf,
         holder_command: impl Fn() -> Command + Send + Sync + 'static,
     ) -> io::Result<Arc<Self>> {
-        let daemon =
-            Self { runtime, socket, holder_command: Box::new(holder_command), state: Mutex::default() };
+        let (holder_command, reporter) = (Box::new(holder_command), runtime.reporter());
+        let daemon = Self { runtime, socket, holder_command, state: Mutex::default(), reporter };
         match daemon.connect(&mut *daemon.state.lock().await).await {
             Err(error) if !is_absent(&error) => return Err(error),
             _ => {}
         }
         let daemon = Arc::new(daemon);
-        daemon.runtime.spawn("holder check", check(Arc::downgrade(&daemon), daemon.runtime.clone()));
+        Worker::every(&daemon.runtime, "checking the holder of mounts", CHECK_INTERVAL)
+            .first_after(CHECK_INTERVAL)
+            .reporting(&NO_HOLDER)
+            .spawn(&daemon, check);
         Ok(daemon)
     }
 
@@ -289,22 +294,17 @@ impl Held {
 }
 
 /// Replaces a holder that has ended, and prefers a permanent one.
-async fn check(daemon: Weak<Daemon>, runtime: Runtime) {
-    let reporter = runtime.reporter();
-    loop {
-        runtime.clock.sleep(CHECK_INTERVAL).await;
-        let Some(daemon) = daemon.upgrade() else { return };
-        let mut state = daemon.state.lock().await;
-        state.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
-        let replaced = if state.is_holder_gone() { daemon.replace_holder(&mut state).await } else { Ok(()) };
-        if state.holder.is_some() && !state.is_permanent {
-            daemon.move_to_permanent(&mut state).await;
-        }
-        let is_substitute = state.had_permanent && state.holder.is_some() && !state.is_permanent;
-        let lost =
-            is_substitute.then(|| NO_PERMANENT_HOLDER.with("a process of the node holds them instead"));
-        reporter.set(replaced.err().map(|error| NO_HOLDER.with(error)).or(lost));
+async fn check(daemon: Arc<Daemon>) -> io::Result<()> {
+    let mut state = daemon.state.lock().await;
+    state.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+    let replaced = if state.is_holder_gone() { daemon.replace_holder(&mut state).await } else { Ok(()) };
+    if state.holder.is_some() && !state.is_permanent {
+        daemon.move_to_permanent(&mut state).await;
     }
+    let is_substitute = state.had_permanent && state.holder.is_some() && !state.is_permanent;
+    let lost = is_substitute.then(|| NO_PERMANENT_HOLDER.with("a process of the node holds them instead"));
+    daemon.reporter.set(lost);
+    replaced
 }
 
 fn is_absent(error: &io::Error) -> bool {

@@ -4,7 +4,7 @@
 //!
 //! Content is remembered by digest, because a repository may have become private since, and have new images.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,8 @@ use std::time::Duration;
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::access::TokenKey;
 use dockless_rest::agents::Consent;
-use dockless_runtime::Runtime;
-use dockless_runtime::disk::{read_file, write_file_durable};
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{Runtime, StateFile, Worker};
 use hashlink::{LinkedHashMap, LinkedHashSet};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -79,26 +78,20 @@ struct State {
 
 pub(crate) struct Memory {
     runtime: Runtime,
-    file: PathBuf,
+    file: StateFile<Stored>,
     salt: String,
     state: Mutex<State>,
-    /// Held while the file is written.
+    /// Held while the file is written, so that a save that finds no change waits for the one that has it.
     saving: futures_util::lock::Mutex<()>,
 }
 
 impl Memory {
     pub(crate) async fn open(runtime: Runtime, file: PathBuf) -> Arc<Self> {
-        let (disk, path) = (runtime.disk.clone(), file.clone());
-        let read = move || -> io::Result<Stored> {
-            Ok(serde_json::from_slice(&read_file(&*disk, &path, FILE_BYTES_MAX)?)?)
-        };
-        let read = runtime.blocking("read the agent's file", read).await.map_err(io::Error::other).flatten();
-        let stored = read.unwrap_or_else(|error| {
-            if error.kind() != ErrorKind::NotFound {
-                tracing::warn!(%error, file = %file.display(), "cannot read which cached repositories are public; they are served only after their registries respond");
-            }
-            Stored::default()
+        let file = StateFile::<Stored>::json(file, FILE_BYTES_MAX);
+        let stored = file.load_async(&runtime).await.inspect_err(|error| {
+            tracing::warn!(%error, "cannot read which cached repositories are public; they are served only after their registries respond");
         });
+        let stored = stored.ok().flatten().unwrap_or_default();
         let keys = stored.keys.iter().filter_map(|key| TokenKey::parse(key)).collect();
         let (public, refused) = (stored.public.into_iter().collect(), stored.refused.into_iter().collect());
         // The file also marks the data directory as that of an agent.
@@ -117,14 +110,9 @@ impl Memory {
         let salt = if stored.salt.is_empty() { hex_id(&*runtime.entropy, 16) } else { stored.salt };
         let memory =
             Arc::new(Self { runtime: runtime.clone(), file, salt, state, saving: Default::default() });
-        let (clock, weak) = (runtime.clock.clone(), Arc::downgrade(&memory));
-        runtime.spawn("the agent's file", async move {
-            loop {
-                clock.sleep(SAVE_EVERY).await;
-                let Some(memory) = weak.upgrade() else { return };
-                memory.save().await;
-            }
-        });
+        Worker::every(&runtime, "storing which cached repositories are public", SAVE_EVERY)
+            .first_after(SAVE_EVERY)
+            .spawn(&memory, |memory| async move { memory.write().await });
         memory
     }
 
@@ -288,11 +276,17 @@ impl Memory {
 
     /// Writes the file if something has changed.
     pub(crate) async fn save(&self) {
+        if let Err(error) = self.write().await {
+            tracing::warn!(%error, "cannot store which cached repositories are public");
+        }
+    }
+
+    async fn write(&self) -> io::Result<()> {
         let _alone = self.saving.lock().await;
         let stored = {
             let mut state = self.state.lock();
             if !std::mem::take(&mut state.is_changed) {
-                return;
+                return Ok(());
             }
             let keys = state.keys.iter().map(ToString::to_string).collect();
             let [public, refused] = [&state.public, &state.refused].map(|set| set.iter().cloned().collect());
@@ -312,15 +306,9 @@ impl Memory {
                 cached,
             }
         };
-        let (disk, path) = (self.runtime.disk.clone(), self.file.clone());
-        let write = move || -> io::Result<()> {
-            write_file_durable(&*disk, &path, &serde_json::to_vec(&stored)?, true)
-        };
-        let written = self.runtime.blocking("write the agent's file", write).await;
-        if let Err(error) = written.map_err(io::Error::other).flatten() {
-            tracing::warn!(%error, file = %self.file.display(), "cannot store which cached repositories are public");
-            self.state.lock().is_changed = true;
-        }
+        let written = self.file.save_async(&self.runtime, &stored).await;
+        self.state.lock().is_changed |= written.is_err();
+        written
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_fuse::{Attributes, Connection, Errno, Filesystem, Options, Request, operation as op};
-use dockless_runtime::{Clock, Lru, Runtime, async_trait, timeout};
+use dockless_runtime::{Clock, Lru, Runtime, Worker, async_trait, timeout};
 use tokio::sync::{Semaphore, watch};
 
 use crate::message::{ClientId, Message, Reply, decode_ids};
@@ -78,7 +78,8 @@ impl Client {
     /// Tells the server which deleted files the kernel has forgotten, so that it frees them. Never returns.
     pub async fn keep_releasing(&self, runtime: &Runtime, connection: Connection) {
         let report = |ids| self.control(Message::Forgotten { client: self.id, ids });
-        loop {
+        let mut worker = Worker::every(runtime, "releasing deleted files", TICK);
+        while worker.next_round().await {
             self.until(true).await;
             if let Some(Reply::Done(Ok(held))) = report(Vec::new()).await
                 && !held.is_empty()
@@ -93,7 +94,6 @@ impl Client {
                     report(forgotten).await;
                 }
             }
-            self.clock.sleep(TICK).await;
         }
     }
 

@@ -1,6 +1,7 @@
 //! The operations on volumes. Each runs to its end even if its caller goes away.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Weak};
@@ -12,7 +13,7 @@ use dockless_oci::{Reference, Tag};
 use dockless_registry::{Caller, Registry, RequestContext};
 use dockless_rest::volumes::{Status, User};
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, async_trait, timeout};
+use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, Worker, async_trait, timeout};
 use dockless_sharing::TICK;
 use dockless_volume::{
     Error, HolderService, NewVolume, Scope, Snapshot, SnapshotName, Volume, VolumeName, Volumes,
@@ -95,10 +96,9 @@ impl VolumeService {
             });
             service.host.volumes.serve_calls(Arc::new(Calls(Arc::downgrade(&service))));
             service.resume().await?;
-            service.host.runtime.spawn(
-                "check mounted volumes",
-                check(Arc::downgrade(&service), service.host.runtime.clone()),
-            );
+            let mut ticks = (0..TICKS_PER_TABLE).cycle();
+            Worker::every(&service.host.runtime, "checking mounted volumes", TICK)
+                .spawn(&service, move |service| check(service, ticks.next() == Some(0)));
             Ok(service)
         })
     }
@@ -446,34 +446,27 @@ fn refuse_if_used(local: &Local) -> Result<(), Error> {
     Err(Error::Held { name, node })
 }
 
-/// Checks each local volume once in a tick, and forgets those that are idle.
-async fn check(service: Weak<VolumeService>, runtime: Runtime) {
-    for tick in (0..TICKS_PER_TABLE).cycle() {
-        let Some(service) = service.upgrade() else { return };
-        service.locals.lock().retain(|_, local| {
-            let is_needed = Arc::strong_count(local) > 1 || !local.is_idle();
-            if !is_needed {
-                local.remove_directory();
-            }
-            is_needed
-        });
-        let locals = service.all_locals();
-        let table = match tick == 0 && !locals.is_empty() {
-            true => mount_table::read(&runtime).await.ok(),
-            false => None,
-        };
-        for local in locals {
-            let differs = table.as_ref().is_some_and(|table| local.differs_from(table));
-            runtime.spawn("check a volume", async move {
-                if differs {
-                    local.report(local.follow_table().await);
-                }
-                local.report(local.check().await);
-            });
+/// Checks each local volume in a task of its own, and forgets those that are idle.
+async fn check(service: Arc<VolumeService>, reads_table: bool) -> Result<(), Infallible> {
+    service.locals.lock().retain(|_, local| {
+        let is_needed = Arc::strong_count(local) > 1 || !local.is_idle();
+        if !is_needed {
+            local.remove_directory();
         }
-        drop(service);
-        runtime.clock.sleep(TICK).await;
+        is_needed
+    });
+    let (runtime, locals) = (&service.host.runtime, service.all_locals());
+    let table = if reads_table && !locals.is_empty() { mount_table::read(runtime).await.ok() } else { None };
+    for local in locals {
+        let differs = table.as_ref().is_some_and(|table| local.differs_from(table));
+        runtime.spawn("check a volume", async move {
+            if differs {
+                local.report(local.follow_table().await);
+            }
+            local.report(local.check().await);
+        });
     }
+    Ok(())
 }
 
 /// Answers the other nodes. An empty request asks for a sync, and is answered with the message of its error. All others

@@ -5,13 +5,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use dockless_rest::volumes::User;
-use dockless_runtime::Runtime;
-use dockless_runtime::disk::{read_file, write_file_durable};
+use dockless_runtime::{Runtime, StateFile};
 use dockless_volume::Error;
-
-use crate::local::on_disk;
-
-const FILE: &str = "users.json";
 
 /// Users of one volume on one host.
 pub(crate) const USERS_MAX: usize = 1024;
@@ -19,28 +14,29 @@ pub(crate) const USERS_MAX: usize = 1024;
 /// The longest id of a container; docker and podman send 64 bytes.
 pub(crate) const ID_BYTES_MAX: usize = 256;
 
+fn file(directory: &Path) -> StateFile<BTreeSet<User>> {
+    StateFile::json(directory.join("users.json"), USERS_MAX << 13)
+}
+
 pub(crate) async fn load(runtime: &Runtime, directory: &Path) -> Result<BTreeSet<User>, Error> {
-    let (disk, path) = (runtime.disk.clone(), directory.join(FILE));
-    on_disk(runtime, format!("read {}", path.display()), move || {
-        match read_file(&*disk, &path, USERS_MAX << 13) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
-            bytes => Ok(serde_json::from_slice(&bytes?)?),
-        }
-    })
-    .await
+    let users = file(directory).load_async(runtime).await;
+    Ok(users.map_err(|error| Error::Failed(error.to_string()))?.unwrap_or_default())
 }
 
 /// An empty list needs no space, so a volume can be unmounted from a full disk.
 pub(crate) async fn store(runtime: &Runtime, directory: &Path, users: BTreeSet<User>) -> Result<(), Error> {
-    let (disk, path) = (runtime.disk.clone(), directory.join(FILE));
-    on_disk(runtime, format!("write {}", path.display()), move || {
-        if !users.is_empty() {
-            return write_file_durable(&*disk, &path, &serde_json::to_vec(&users)?, true);
-        }
-        disk.remove(&path)
-            .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    let file = file(directory);
+    let storing =
+        if users.is_empty() { file.remove_async(runtime) } else { file.save_async(runtime, &users) };
+    storing.await.or_else(|error| match error.kind() {
+        // The directory is gone too.
+        ErrorKind::NotFound if users.is_empty() => Ok(()),
+        ErrorKind::StorageFull => Err(Error::Full(format!(
+            "cannot write {}: the disk is full; free some space",
+            file.path().display()
+        ))),
+        _ => Err(Error::Failed(error.to_string())),
     })
-    .await
 }
 
 /// Names the users for a message: `/srv/a and 2 containers`.

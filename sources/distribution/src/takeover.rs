@@ -13,7 +13,7 @@ use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::{Error, InternalRegistry, TagCondition};
 use dockless_runtime::disk::link_file;
-use dockless_runtime::{BoxFuture, ProblemKind, Reporter, Runtime};
+use dockless_runtime::{BoxFuture, ProblemKind, Reporter, Runtime, Worker};
 use dockless_store::incoming_path;
 
 use crate::record::RepositoryItem;
@@ -53,10 +53,13 @@ const LEFT: ProblemKind = ProblemKind::warning(
 );
 
 /// Why something is not taken over.
+#[derive(Debug, thiserror::Error)]
 enum Obstacle {
     /// It concerns this image.
+    #[error("{0}")]
     Image(String),
     /// It may pass.
+    #[error("{0}")]
     ForNow(String),
 }
 
@@ -100,20 +103,16 @@ impl Takeover {
     /// Returns when nothing more can be taken over. `reporter` keeps what is left.
     pub fn run<'a>(&'a self, reporter: &'a Reporter) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            loop {
+            let mut worker = Worker::every(&self.runtime, "taking over the old registry", RETRY_AFTER)
+                .reporting(&INTERRUPTED);
+            while worker.next_round().await {
                 let taken = self.take_all().await;
                 self.old.was_tried.send_replace(true);
-                match taken {
-                    Ok(left) => {
-                        reporter
-                            .set((left > 0).then(|| LEFT.with(format_args!("{left} tags and manifests"))));
-                        return;
-                    }
-                    Err(Obstacle::Image(why) | Obstacle::ForNow(why)) => {
-                        reporter.set(Some(INTERRUPTED.with(why)))
-                    }
+                worker.record(&taken);
+                if let Ok(left) = taken {
+                    reporter.set((left > 0).then(|| LEFT.with(format_args!("{left} tags and manifests"))));
+                    return;
                 }
-                self.runtime.clock.sleep(RETRY_AFTER).await;
             }
         })
     }
@@ -136,34 +135,34 @@ impl Takeover {
     /// Takes the tags that the old registry gets while it still runs beside a new node.
     async fn follow_pushes(&self) {
         let clock = &self.runtime.clock;
-        let mut pause = FOLLOW_EVERY;
-        while Duration::from_millis(clock.unix_ms().saturating_sub(self.old.record.began_ms)) < OVERLAP {
-            clock.sleep(pause).await;
+        let overlaps =
+            || Duration::from_millis(clock.unix_ms().saturating_sub(self.old.record.began_ms)) < OVERLAP;
+        let mut worker = self.follower("taking over new tags of the old registry");
+        while overlaps() && worker.next_round().await {
             let began = clock.monotonic();
-            // The next search tries again, and so does each start.
-            let _interrupted = self.take_new_tags().await;
+            worker.record(&self.take_new_tags().await);
             // A large storage is searched for at most a fifth of the time.
-            pause = FOLLOW_EVERY.max(clock.monotonic().saturating_sub(began) * 4);
+            worker.set_period(FOLLOW_EVERY.max(clock.monotonic().saturating_sub(began) * 4));
         }
     }
 
     /// Sweeps an old cache, whose files would otherwise keep the space of evicted images.
     async fn follow_evictions(&self) {
         let (clock, mut swept_at) = (&self.runtime.clock, None);
-        let mut pause = FOLLOW_EVERY;
-        loop {
-            clock.sleep(pause).await;
+        let mut worker = self.follower("freeing the files of the old cache");
+        while worker.next_round().await {
             let index = Some(*self.old.ledger.applied().borrow());
             if index == swept_at {
                 continue;
             }
             let began = clock.monotonic();
-            match self.old.sweep().await {
-                Ok(_) => swept_at = index,
-                Err(error) => tracing::debug!(%error, "freeing the files of the old cache failed; retrying"),
-            }
-            pause = FOLLOW_EVERY.max(clock.monotonic().saturating_sub(began) * SWEEPING_SHARE);
+            worker.record(&self.old.sweep().await.inspect(|_| swept_at = index));
+            worker.set_period(FOLLOW_EVERY.max(clock.monotonic().saturating_sub(began) * SWEEPING_SHARE));
         }
+    }
+
+    fn follower(&self, name: &'static str) -> Worker {
+        Worker::every(&self.runtime, name, FOLLOW_EVERY).first_after(FOLLOW_EVERY)
     }
 
     async fn take_new_tags(&self) -> Result<(), Obstacle> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::protocol::forwarder::{Counters, FaceId, FaceTraits, Forwarder, Output};
 use crate::protocol::{LpPacket, Name};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, Worker};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::FaceAddress;
@@ -106,23 +106,16 @@ impl Node {
     pub fn connect(&self, route: Route, mtu: usize) {
         let node = self.clone();
         self.runtime.spawn("ndn route", async move {
-            let mut complained = false;
-            loop {
-                match connect(&node.runtime, &route.address, mtu).await {
-                    Ok(face) => {
-                        tracing::info!(prefix = %route.prefix, address = %route.address, "connected a route");
-                        complained = false;
-                        let sender = face.sender.clone();
-                        node.add(face, false, vec![route.prefix.clone()]).await;
-                        sender.closed().await;
-                    }
-                    Err(error) if !complained => {
-                        tracing::warn!(prefix = %route.prefix, address = %route.address, %error, "cannot connect a route; trying again until it works");
-                        complained = true;
-                    }
-                    Err(_) => {}
-                }
-                node.runtime.clock.sleep(RECONNECT_PAUSE).await;
+            let Route { prefix, address } = route;
+            let mut worker = Worker::every(&node.runtime, "connecting an NDN route", RECONNECT_PAUSE);
+            while worker.next_round().await {
+                let face = connect(&node.runtime, &address, mtu).await;
+                worker.record(&face.as_ref().map_err(|error| format!("{prefix} to {address}: {error}")));
+                let Ok(face) = face else { continue };
+                tracing::info!(%prefix, %address, "connected a route");
+                let sender = face.sender.clone();
+                node.add(face, false, vec![prefix.clone()]).await;
+                sender.closed().await;
             }
         });
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::protocol::command::{self, Command, Scope};
 use crate::protocol::{Data, Identity, Interest, InterestFields, LpPacket, Name};
-use dockless_runtime::{Backoff, ProblemKind, Runtime, Shutdown};
+use dockless_runtime::{Backoff, ProblemKind, Runtime, Shutdown, Worker};
 
 use crate::address::FaceAddress;
 use crate::face::{Batch, Face, FaceSender, connect};
@@ -81,20 +81,18 @@ impl Uplink {
     }
 
     async fn keep_connected(&self) {
-        let (mut backoff, reporter) = (RECONNECT, self.runtime.reporter());
-        loop {
-            match self.connect().await {
-                Ok((face, address)) => {
-                    tracing::info!(%address, prefix = %self.producer.prefix(), "connected to the NDN forwarder");
-                    backoff = RECONNECT;
-                    reporter.set(None);
-                    let is_udp = matches!(address, FaceAddress::Udp(_));
-                    self.serve(face, if is_udp { RENEWAL_OVER_UDP } else { RENEWAL }).await;
-                    tracing::warn!(%address, "the connection to the NDN forwarder ended; reconnecting");
-                }
-                Err(error) => reporter.set(Some(DISCONNECTED.with(error))),
-            }
-            self.runtime.clock.sleep(backoff.next_delay(&*self.runtime.entropy)).await;
+        let mut worker = Worker::on_demand(&self.runtime, "connecting to the NDN forwarder")
+            .first_after(Duration::ZERO)
+            .retrying(RECONNECT)
+            .reporting(&DISCONNECTED);
+        while worker.next_round().await {
+            let connected = self.connect().await;
+            worker.record(&connected);
+            let Ok((face, address)) = connected else { continue };
+            tracing::info!(%address, prefix = %self.producer.prefix(), "connected to the NDN forwarder");
+            let is_udp = matches!(address, FaceAddress::Udp(_));
+            self.serve(face, if is_udp { RENEWAL_OVER_UDP } else { RENEWAL }).await;
+            worker.record::<()>(&Err(format!("{address}: the connection to the NDN forwarder ended")));
         }
     }
 

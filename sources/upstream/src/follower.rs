@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use dockless_oci::Digest;
 use dockless_rest::agents::{SERVER_HEADER, SERVERS_PATH, Server, ServerList};
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Runtime, StateFile, timeout};
 use futures_util::future::join_all;
 use http::{HeaderValue, Method, StatusCode, header};
 use reqwest::Url;
@@ -57,7 +56,7 @@ struct Learned {
 
 /// The response of one address.
 struct Reply {
-    /// `None` for an earlier release, or for what is no server.
+    /// `None` if no server has answered, but for instance a proxy.
     id: Option<String>,
     status: StatusCode,
     list: Option<Vec<Server>>,
@@ -69,7 +68,7 @@ pub struct Follower {
     servers: Arc<Servers>,
     configured: Vec<String>,
     login: HeaderValue,
-    file: PathBuf,
+    file: StateFile<Learned>,
     learned: Learned,
     saved: Learned,
     /// The configured certificates.
@@ -94,10 +93,9 @@ impl Follower {
             addresses.iter().filter_map(|address| Servers::origin(address)).collect();
         let login = secret(&format!("Bearer {token}")).ok_or(UpstreamSetupError::Token)?;
         let setup = Digest::sha256(format!("{token} {configured:?}").as_bytes()).hex().to_owned();
-        let (disk, path) = (runtime.disk.clone(), file.clone());
-        let read = move || serde_json::from_slice::<Learned>(&read_file(&*disk, &path, BYTES_MAX).ok()?).ok();
+        let file = StateFile::<Learned>::json(file, BYTES_MAX);
         // Without the file, the next look learns the servers again.
-        let stored = runtime.blocking("read the servers", read).await.ok().flatten();
+        let stored = file.load_async(&runtime).await.ok().flatten();
         let learned =
             stored.filter(|stored| stored.setup == setup).unwrap_or(Learned { setup, ..Learned::default() });
         let (saved, trusted) = (learned.clone(), ca.clone());
@@ -286,14 +284,9 @@ impl Follower {
         if self.learned == self.saved {
             return;
         }
-        let (disk, path, learned) = (self.runtime.disk.clone(), self.file.clone(), self.learned.clone());
-        let write = move || write_file_durable(&*disk, &path, &serde_json::to_vec(&learned)?, true);
-        match self.runtime.blocking("write the servers", write).await.map_err(std::io::Error::other).flatten()
-        {
+        match self.file.save_async(&self.runtime, &self.learned).await {
             Ok(()) => self.saved = self.learned.clone(),
-            Err(error) => {
-                tracing::warn!(%error, file = %self.file.display(), "cannot remember the servers; retrying")
-            }
+            Err(error) => tracing::warn!(%error, "cannot remember the servers; retrying"),
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The members that a guest uses: it learns them from each other, and reads there with its clients' credentials.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,8 +13,7 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_rest::guests::{
     GREETING_PATH, Greeting, GuestStatus, KnownGuest, KnownMember, MemberOfGuest, PERMIT_HEADER, Welcome,
 };
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Lru, Runtime, timeout};
+use dockless_runtime::{Lru, Runtime, StateFile, timeout};
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, join_all, select, select_ok};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -56,7 +54,7 @@ pub struct Members {
     servers: Arc<Servers>,
     /// The addresses in the token.
     seeds: Vec<String>,
-    file: PathBuf,
+    file: StateFile<Vec<KnownMember>>,
     status: Mutex<GuestStatus>,
     /// Locked during a greeting.
     greeted: tokio::sync::Mutex<Greeted>,
@@ -87,17 +85,11 @@ impl Members {
         file: PathBuf,
         is_replaced: Arc<std::sync::atomic::AtomicBool>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
-        let (disk, path) = (runtime.disk.clone(), file.clone());
-        let read = move || -> io::Result<Vec<KnownMember>> {
-            Ok(serde_json::from_slice(&read_file(&*disk, &path, FILE_BYTES_MAX)?)?)
-        };
-        let read = runtime.blocking("read the members", read).await.map_err(io::Error::other).flatten();
-        let known = read.unwrap_or_else(|error| {
-            if error.kind() != ErrorKind::NotFound {
-                tracing::warn!(%error, file = %file.display(), "cannot read the remembered members; starting with those in the token");
-            }
-            Vec::new()
+        let file = StateFile::<Vec<KnownMember>>::json(file, FILE_BYTES_MAX);
+        let known = file.load_async(&runtime).await.inspect_err(|error| {
+            tracing::warn!(%error, "cannot read the remembered members; starting with those in the token");
         });
+        let known = known.ok().flatten().unwrap_or_default();
         let addresses = known.iter().filter_map(|member| member.addresses.first()).chain(&seeds);
         let servers = Servers::of_guest(runtime.clone(), origins(addresses), &tls, is_replaced)?;
         let members = known.iter().map(|member| MemberOfGuest { member: member.clone(), reached: false });
@@ -244,8 +236,13 @@ impl Members {
         list.sort_by(|one, other| one.id.cmp(&other.id));
         *self.status.lock() = GuestStatus { members, ..GuestStatus::default() };
         greeted.at = self.runtime.clock.monotonic();
-        if list != greeted.saved && self.save(&list).await {
-            greeted.saved = list;
+        if list != greeted.saved {
+            match self.file.save_async(&self.runtime, &list).await {
+                Ok(()) => greeted.saved = list,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot remember the members; retrying after the next greeting")
+                }
+            }
         }
         let guests = welcomes.into_iter().flat_map(|welcome| welcome.guests);
         Some(
@@ -305,20 +302,6 @@ impl Members {
         }
         let first = timeout(clock, WELCOME_MAX, select_ok(attempts)).await;
         Ok(first.map_err(|_| RequestError::Timeout(WELCOME_MAX))??.0)
-    }
-
-    /// Returns whether the file was written.
-    async fn save(&self, members: &[KnownMember]) -> bool {
-        let (disk, path, members) = (self.runtime.disk.clone(), self.file.clone(), members.to_vec());
-        let write = move || -> io::Result<()> {
-            write_file_durable(&*disk, &path, &serde_json::to_vec(&members)?, true)
-        };
-        let written =
-            self.runtime.blocking("write the members", write).await.map_err(io::Error::other).flatten();
-        if let Err(error) = &written {
-            tracing::warn!(%error, file = %self.file.display(), "cannot remember the members; retrying after the next greeting");
-        }
-        written.is_ok()
     }
 }
 

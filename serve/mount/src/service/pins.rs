@@ -20,9 +20,8 @@ use dockless_registry::index::Tree;
 use dockless_registry::{
     Access, IfUnindexed, ImageRecord, LazyImage, Principal, PulledContent, Registry, RequestContext,
 };
-use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Lru, Runtime, ShutdownTrigger, shutdown};
+use dockless_runtime::{Backoff, Disk, Lru, Runtime, ShutdownTrigger, StateFile, Worker, shutdown};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +45,18 @@ struct Pin {
     piece: Piece,
 }
 
+fn pin_file(directory: &Path, name: &str) -> StateFile<Pin> {
+    StateFile::json(directory.join(name), RECORD_BYTES_MAX).creating_directory()
+}
+
+fn checked_marker(spans: &Path) -> StateFile<()> {
+    StateFile::marker(spans.with_file_name(CHECKED_FILE))
+}
+
+fn is_checked(disk: &dyn Disk, spans: &Path) -> bool {
+    matches!(checked_marker(spans).load(disk), Ok(Some(())))
+}
+
 /// What was found out about an image.
 #[derive(Clone)]
 struct Known {
@@ -66,15 +77,12 @@ pub(crate) struct CachedPin {
 impl CachedPin {
     /// `None` until the node has all spans, and has checked the index: nothing would correct what is unpacked.
     pub(crate) async fn open(runtime: &Runtime, data: &Path, name: &str) -> Result<Option<Self>, Error> {
-        let (disk, path) = (runtime.disk.clone(), data.join(DIRECTORY).join(name));
-        let bytes =
-            runtime.blocking("read a pin", move || read_file(&*disk, &path, RECORD_BYTES_MAX)).await??;
-        let pin: Pin = serde_json::from_slice(&bytes).map_err(std::io::Error::from)?;
+        let pin = pin_file(&data.join(DIRECTORY), name).load_async(runtime).await?;
+        let pin = pin.ok_or_else(|| Error::Failed(format!("the node has no pin {name}")))?;
         // Long enough to notice that a span is damaged.
         let (opener, pieces) = (Opener::Offline(runtime, data, Duration::from_secs(1)), [pin.piece]);
         let image = opener.image(&pieces).await?;
-        let is_checked = |spans: &PathBuf| runtime.disk.stat(&spans.with_file_name(CHECKED_FILE)).is_ok();
-        if !image.span_files().iter().all(is_checked) {
+        if !image.span_files().iter().all(|spans| is_checked(&*runtime.disk, spans)) {
             return Ok(None);
         }
         Ok(Some(Self { tree: opener.tree(&pieces, &image).await?, image }))
@@ -111,11 +119,11 @@ impl Pins {
             for name in
                 entries.iter().filter_map(|entry| entry.name.to_str()).filter(|name| !name.contains('.'))
             {
-                match serde_json::from_slice(&read_file(&*disk, &directory.join(name), RECORD_BYTES_MAX)?) {
-                    Ok(pin) => found.push((name.to_owned(), pin)),
-                    Err(error) => {
-                        tracing::error!(name, %error, "a pin is damaged: pull its image in containerd again")
+                match pin_file(&directory, name).load(&*disk) {
+                    Err(error) if error.kind() == ErrorKind::InvalidData => {
+                        tracing::error!(%error, "a pin is damaged: pull its image in containerd again")
                     }
+                    pin => found.extend(pin?.map(|pin| (name.to_owned(), pin))),
                 }
             }
             Ok(found)
@@ -151,14 +159,7 @@ impl Pins {
             let lower_piece = lower.as_ref().map(|(_, piece)| Box::new(piece.clone()));
             piece.stacked = Some(Stacked { is_lowest: position == 0, lower: lower_piece });
             let (name, pin) = (hex_id(&*self.runtime.entropy, 16), Pin { owner, piece });
-            let (disk, directory, path) =
-                (self.runtime.disk.clone(), self.directory.clone(), self.directory.join(&name));
-            let bytes = serde_json::to_vec(&pin).map_err(|error| Error::Failed(error.to_string()))?;
-            let write = move || {
-                create_dir_durable(&*disk, &directory)
-                    .and_then(|()| write_file_durable(&*disk, &path, &bytes, true))
-            };
-            self.runtime.blocking("write a pin", write).await??;
+            pin_file(&self.directory, &name).save_async(&self.runtime, &pin).await?;
             self.keep(name.clone(), pin, Some(image));
             return Ok(Some(name));
         }
@@ -306,17 +307,20 @@ impl Pins {
                 image.sync().await?;
                 let (disk, spans) = (runtime.disk.clone(), image.span_files());
                 let mark = move || {
-                    let mut marks = spans.iter().map(|file| file.with_file_name(CHECKED_FILE));
-                    marks.try_for_each(|mark| {
-                        disk.stat(&mark).map(drop).or_else(|_| write_file_durable(&*disk, &mark, &[], true))
-                    })
+                    let mut unmarked = spans.iter().filter(|spans| !is_checked(&*disk, spans));
+                    unmarked.try_for_each(|spans| checked_marker(spans).save(&*disk, &()))
                 };
                 runtime.blocking("mark a checked layer", mark).await??;
                 SpanFiles::of(&runtime, &image).drop_pages_soon();
                 Ok::<_, Error>(())
             };
-            while attempt(open.take()).await.is_err() {
-                runtime.clock.sleep(RETRY_AFTER).await;
+            let mut worker = Worker::every(&runtime, "downloading a lazily pulled layer", RETRY_AFTER)
+                .retrying(Backoff::new(RETRY_AFTER, RETRY_AFTER));
+            while worker.next_round().await {
+                match attempt(open.take()).await {
+                    Ok(()) => return,
+                    failed => worker.record(&failed),
+                }
             }
         };
         self.runtime.spawn("pinned layer", async move {
@@ -330,8 +334,7 @@ impl Pins {
 
     pub(super) async fn remove(&self, name: &str) -> Result<(), Error> {
         if self.pins.lock().remove(name).is_some() {
-            let (disk, path) = (self.runtime.disk.clone(), self.directory.join(name));
-            self.runtime.blocking("remove a pin", move || remove_durable(&*disk, &path)).await??;
+            pin_file(&self.directory, name).remove_async(&self.runtime).await?;
         }
         Ok(())
     }

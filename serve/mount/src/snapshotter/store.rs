@@ -14,15 +14,16 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use dockless_grpc::Status;
-use dockless_runtime::disk::{create_dir_durable, remove_durable, write_file_durable};
-use dockless_runtime::{DiskFile, OpenMode, Runtime};
+use dockless_runtime::disk::create_dir_durable;
+use dockless_runtime::{DiskFile, OpenMode, Runtime, StateFile};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Commit, Create, IdMapping, Info, Kind, Timestamp, Update};
 use crate::Error;
 
-const INFO_FILE: &str = "info.json";
+/// Far more than the labels of a snapshot need, each of which containerd limits to 4 KiB.
+const INFO_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Snapshot {
@@ -109,18 +110,9 @@ impl Store {
         }
         for entry in fs::read_dir(root.join("snapshots"))? {
             let directory = entry?.path();
-            match fs::read(directory.join(INFO_FILE)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    remove_directories(&root, &directory)?
-                }
-                read => {
-                    let damaged = |error| {
-                        Error::Failed(format!(
-                            "`{}` is damaged: {error}",
-                            directory.join(INFO_FILE).display()
-                        ))
-                    };
-                    let snapshot: Snapshot = serde_json::from_slice(&read?).map_err(damaged)?;
+            match info_file(&directory).load(&*runtime.disk)? {
+                None => remove_directories(&root, &directory)?,
+                Some(snapshot) => {
                     state.last_id = state.last_id.max(snapshot.id);
                     state.snapshots.insert(snapshot.name.clone(), snapshot);
                 }
@@ -300,7 +292,7 @@ impl Store {
         if state.snapshots.values().any(|child| child.parent == name) {
             return Err(Status::failed_precondition(format!("other snapshots are built on {name}")));
         }
-        remove_durable(&*self.runtime.disk, &self.directory(&snapshot).join(INFO_FILE))?;
+        info_file(&self.directory(&snapshot)).remove(&*self.runtime.disk)?;
         state.snapshots.remove(name);
         drop(state);
         if let Err(error) = remove_directories(&self.root, &self.directory(&snapshot)) {
@@ -328,8 +320,7 @@ impl Store {
     }
 
     fn put(&self, state: &mut State, snapshot: Snapshot) -> Result<Snapshot, Status> {
-        let bytes = serde_json::to_vec(&snapshot).map_err(io::Error::from)?;
-        write_file_durable(&*self.runtime.disk, &self.directory(&snapshot).join(INFO_FILE), &bytes, true)?;
+        info_file(&self.directory(&snapshot)).save(&*self.runtime.disk, &snapshot)?;
         state.snapshots.insert(snapshot.name.clone(), snapshot.clone());
         Ok(snapshot)
     }
@@ -337,6 +328,10 @@ impl Store {
     fn directory(&self, snapshot: &Snapshot) -> PathBuf {
         self.root.join("snapshots").join(snapshot.id.to_string())
     }
+}
+
+fn info_file(directory: &Path) -> StateFile<Snapshot> {
+    StateFile::json(directory.join("info.json"), INFO_BYTES_MAX)
 }
 
 /// Removes the mounts of the snapshot in `directory`.

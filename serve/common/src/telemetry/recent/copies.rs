@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_registry::jobs::{JobError, Jobs, QueryHandler, Worker};
+use dockless_registry::jobs::{JobError, Jobs, QueryHandler, Worker as Member};
 use dockless_runtime::disk::{self, OpenMode};
-use dockless_runtime::{Disk, Runtime, async_trait, timeout};
+use dockless_runtime::{Disk, Runtime, StateFile, Worker, async_trait};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::sync::{Mutex, watch};
@@ -68,6 +68,7 @@ pub(super) struct Copier {
     jobs: Arc<Jobs>,
     /// By the id of the keeper; `None` until it was read. Locked during a round.
     progress: Mutex<Option<BTreeMap<String, KeeperProgress>>>,
+    progress_file: StateFile<BTreeMap<String, KeeperProgress>>,
     /// Locked while copies are written.
     keeping: Mutex<()>,
 }
@@ -78,44 +79,39 @@ impl Copier {
         runtime: &Runtime,
         directory: PathBuf,
         jobs: &Arc<Jobs>,
-        mut changes: watch::Receiver<()>,
+        changes: watch::Receiver<()>,
     ) -> Arc<Self> {
         let (progress, keeping) = Default::default();
-        let copier =
-            Arc::new(Self { runtime: runtime.clone(), directory, jobs: jobs.clone(), progress, keeping });
-        jobs.queries().handle(QUERY, Arc::<Self>::downgrade(&copier));
-        let (weak, clock): (Weak<Self>, _) = (Arc::downgrade(&copier), runtime.clock.clone());
-        runtime.spawn("copies of audit events", async move {
-            while !matches!(timeout(&*clock, CHECKED_EVERY, changes.changed()).await, Ok(Err(_))) {
-                let Some(copier) = weak.upgrade() else { return };
-                copier.copy().await;
+        let progress_file = StateFile::json(directory.join(PROGRESS_FILE), PROGRESS_BYTES_MAX);
+        let (runtime, jobs) = (runtime.clone(), jobs.clone());
+        let copier = Arc::new(Self { runtime, directory, jobs, progress, progress_file, keeping });
+        copier.jobs.queries().handle(QUERY, Arc::<Self>::downgrade(&copier));
+        Worker::every(&copier.runtime, "copying audit events", CHECKED_EVERY)
+            .first_after(CHECKED_EVERY)
+            .woken_by_changes(changes)
+            .spawn(&copier, |copier| async move {
+                let copied = copier.copy().await;
+                let clock = copier.runtime.clock.clone();
                 drop(copier);
                 clock.sleep(PAUSE).await;
-            }
-        });
+                copied
+            });
         copier
     }
 
-    /// Sends each keeper what it lacks. What fails is sent in the next round.
-    pub(super) async fn copy(&self) {
+    /// Sends each keeper what it lacks. What fails is sent in the next round. The error is that of saving the progress.
+    pub(super) async fn copy(&self) -> io::Result<()> {
         let workers = self.jobs.workers();
         let mut keepers = workers.ranked(QUERY, |member| member.shares_state);
         keepers.truncate(KEEPERS);
         keepers.retain(|keeper| !workers.is_own(keeper));
         if keepers.is_empty() || !workers.own.shares_state {
-            return;
+            return Ok(());
         }
         let mut known = self.progress.lock().await;
         if known.is_none() {
-            let read = |disk: &dyn Disk, directory: &Path| {
-                Ok(serde_json::from_slice(&disk::read_file(
-                    disk,
-                    &directory.join(PROGRESS_FILE),
-                    PROGRESS_BYTES_MAX,
-                )?)?)
-            };
             // Without the file, keepers get everything again.
-            *known = self.on_disk(read).await.ok();
+            *known = self.progress_file.load_async(&self.runtime).await.ok().flatten();
         }
         let known = known.get_or_insert_default();
         let before = known.clone();
@@ -131,15 +127,12 @@ impl Copier {
             (before.changes, before.copies) != (now.changes, now.copies)
         };
         if known.iter().any(has_sent) {
-            let text = json!(known).to_string();
-            let write = move |disk: &dyn Disk, directory: &Path| {
-                disk::write_file_durable(disk, &directory.join(PROGRESS_FILE), text.as_bytes(), true)
-            };
-            let _sent_again_after_a_restart = self.on_disk(write).await;
+            self.progress_file.save_async(&self.runtime, known).await?;
         }
+        Ok(())
     }
 
-    async fn send(&self, keeper: &Worker, own_name: &str, progress: &mut KeeperProgress) -> io::Result<()> {
+    async fn send(&self, keeper: &Member, own_name: &str, progress: &mut KeeperProgress) -> io::Result<()> {
         let is_old = !progress.has_caught_up;
         let streams = [(Class::Copy, &mut progress.copies), (Class::Change, &mut progress.changes)];
         for (class, cursor) in streams.into_iter().filter(|(class, _)| is_old || *class == Class::Change) {
