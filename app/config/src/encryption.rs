@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use dockless_runtime::{Runtime, disk};
+use dockless_runtime::{Runtime, decode_text, disk};
 use dockless_trust::encryption::{DecryptionKeys, Provider, Recipients, provider_address};
 use dockless_trust::keys::{Certificate, KeyError, MAX_FILE_BYTES};
 
@@ -85,8 +85,8 @@ impl KeyLoader<'_> {
 
     /// Private keys, each named as `FILE` or `provider:NAME[:PARAMETERS]`.
     pub fn keys(&self, names: &[String]) -> Result<DecryptionKeys, Failure> {
-        let password = self.password_file.map(|path| self.read(path)).transpose()?;
-        let password = password.as_deref().map(dockless_trust::text::decode);
+        let read_text = |path| decode_text(&self.read(path)?).map_err(|error| about(path)(error.into()));
+        let password = self.password_file.map(read_text).transpose()?;
         let password = password.as_deref().map(|text| text.lines().next().unwrap_or_default().as_bytes());
         let (mut keys, mut certificate) = (DecryptionKeys::default(), None);
         for name in names {

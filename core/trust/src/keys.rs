@@ -10,11 +10,11 @@ use std::fmt;
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::signature::{self as lc, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
+use dockless_runtime::{NotText, decode_text};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use self::pem::{PemBlock, pem_blocks};
 use crate::der::{BIT_STRING, INTEGER, OID, Reader, SEQUENCE};
-use crate::text;
 
 /// The maximum size of a key file. A bundle of all public certificate authorities has about 220 KiB.
 pub const MAX_FILE_BYTES: usize = 1024 * 1024;
@@ -31,6 +31,12 @@ pub enum KeyError {
     /// The file cannot be used; the text names the cause.
     #[error("{0}")]
     Invalid(String),
+}
+
+impl From<NotText> for KeyError {
+    fn from(error: NotText) -> Self {
+        invalid(format!("is damaged, or in an unsupported encoding: {error}"))
+    }
 }
 
 /// The algorithm of a key.
@@ -296,22 +302,9 @@ impl Contents {
         if file.len() > MAX_FILE_BYTES {
             return Err(invalid("is larger than 1 MiB, which no key file is"));
         }
-        let text = text::decode(file);
-        if text.trim().is_empty() {
-            return Err(invalid("is empty"));
-        }
-        if text.contains("-----BEGIN PGP ") {
-            return Err(invalid(
-                "holds an OpenPGP key, but a key in the format of openssl or cosign is needed",
-            ));
-        }
-        if text.contains("-----BEGIN OPENSSH ") || text.starts_with("ssh-") || text.starts_with("ecdsa-sha2-")
-        {
-            return Err(invalid("holds an SSH key, but a key in the format of openssl or cosign is needed"));
-        }
         let blocks = match der_label(file) {
             Some(label) => vec![PemBlock { label: label.to_owned(), cipher: None, bytes: file.to_vec() }],
-            None => pem_blocks(&text)?,
+            None => text_blocks(file)?,
         };
         let mut contents = Self::default();
         for block in blocks {
@@ -339,6 +332,21 @@ impl Contents {
             format!("holds no {wanted} in PEM or DER")
         })
     }
+}
+
+/// The PEM blocks of a file that is not DER.
+fn text_blocks(file: &[u8]) -> Result<Vec<PemBlock>, KeyError> {
+    let text = decode_text(file)?;
+    if text.trim().is_empty() {
+        return Err(invalid("is empty"));
+    }
+    if text.contains("-----BEGIN PGP ") {
+        return Err(invalid("holds an OpenPGP key, but a key in the format of openssl or cosign is needed"));
+    }
+    if text.contains("-----BEGIN OPENSSH ") || text.starts_with("ssh-") || text.starts_with("ecdsa-sha2-") {
+        return Err(invalid("holds an SSH key, but a key in the format of openssl or cosign is needed"));
+    }
+    pem_blocks(&text)
 }
 
 /// Infers the PEM label of a DER file from the tags of its first elements. `None` if the file is not DER.

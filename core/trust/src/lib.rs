@@ -6,4 +6,3 @@ pub mod fuzz;
 pub mod keys;
 pub mod openpgp;
 pub mod signatures;
-pub mod text;

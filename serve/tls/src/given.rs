@@ -107,9 +107,9 @@ impl GivenFiles {
     }
 }
 
-/// The text of a PEM file, repaired where joining files has lost line breaks or inserted byte-order marks or blanks.
+/// The text of a PEM file, repaired where joining files has lost line breaks or inserted blanks.
 pub fn repaired_pem(text: &str) -> String {
-    let text = text.replace('\u{feff}', "").replace('\r', "\n").replace("-----BEGIN ", "\n-----BEGIN ");
+    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
     text.lines().map(str::trim).collect::<Vec<_>>().join("\n")
 }
 

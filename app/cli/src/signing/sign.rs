@@ -7,8 +7,8 @@ use dockless_config::failure::{Exit, Failure};
 use dockless_config::read_key_file;
 use dockless_oci::target::{Target, without_host};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
-use dockless_runtime::Runtime;
 use dockless_runtime::disk::RealDisk;
+use dockless_runtime::{Runtime, decode_text};
 use dockless_trust::keys::{Certificate, KeyError, PrivateKey};
 use dockless_trust::signatures::{self, Artifact, Format, Signer};
 use serde_json::json;
@@ -129,7 +129,8 @@ impl Sign {
         };
         let password = match &self.password_file {
             Some(path) => {
-                Some(dockless_trust::text::decode(&read(path)?).trim_end_matches(['\r', '\n']).to_owned())
+                let text = decode_text(&read(path)?).map_err(|error| invalid(path, error.into()))?;
+                Some(text.trim_end_matches(['\r', '\n']).to_owned())
             }
             None => config::environment()?
                 .into_iter()

@@ -5,11 +5,11 @@ use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rsa::{KeyPair, KeyPairComponents, PublicKeyComponents};
 use base64::Engine as _;
 use base64::engine::general_purpose::{URL_SAFE_NO_PAD, URL_SAFE_NO_PAD_INDIFFERENT};
+use dockless_runtime::decode_text;
 use serde_json::{Value, json};
 
 use crate::der::{self, BIT_STRING, OID, SEQUENCE};
 use crate::keys::{KeyError, KeyKind, PrivateKey, PublicKey};
-use crate::text;
 
 /// The object identifier of elliptic-curve public keys (RFC 5480).
 const EC_PUBLIC_KEY: &[u8] = b"\x2a\x86\x48\xce\x3d\x02\x01";
@@ -69,7 +69,7 @@ pub(super) fn decode(value: &Value) -> Option<Vec<u8>> {
 
 /// Reads the JWK of a file, which may also hold a JWK set with exactly one key. Returns `None` if the file is not JSON.
 pub(super) fn parse(file: &[u8]) -> Result<Option<Value>, KeyError> {
-    let text = text::decode(file);
+    let text = decode_text(file).unwrap_or_default();
     if !text.trim_start().starts_with('{') {
         return Ok(None);
     }

@@ -8,6 +8,7 @@ use std::io::Read as _;
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
 use aws_lc_rs::rsa::PrivateDecryptingKey;
 use dockless_oci::hex;
+use dockless_runtime::decode_text;
 use pgp::composed::{
     Deserializable, Esk, Message, MessageBuilder, PlainSessionKey, SignedPublicKey, SignedSecretKey,
 };
@@ -24,7 +25,6 @@ use super::pkcs7::decrypt_pkcs1;
 use super::{RECIPIENTS_MAX, random};
 use crate::keys::KeyError;
 use crate::openpgp::{current_binding, is_valid, own_signatures, rsa_key_pair};
-use crate::text;
 
 /// The maximum number of bytes that are read from the content of a key packet. The key of a layer takes about 200
 /// bytes.
@@ -32,16 +32,19 @@ const CONTENT_BYTES_MAX: u64 = 16 << 10;
 
 const ARMOUR: &str = "-----BEGIN PGP ";
 
-/// Whether a file is armoured, or begins with the OpenPGP tag of a public or secret key, in the old or the new tag
-/// format.
 pub(super) fn is_key_file(file: &[u8]) -> bool {
-    matches!(file, [0x94..=0x96 | 0x98..=0x9a | 0xc5 | 0xc6, ..]) || text::decode(file).contains(ARMOUR)
+    is_binary(file) || decode_text(file).is_ok_and(|text| text.contains(ARMOUR))
+}
+
+/// Whether a file begins with the OpenPGP tag of a public or secret key, in the old or the new tag format.
+fn is_binary(file: &[u8]) -> bool {
+    matches!(file, [0x94..=0x96 | 0x98..=0x9a | 0xc5 | 0xc6, ..])
 }
 
 /// Reads the keys of a binary or armoured file, and fails if there are none. The error names the `kind` of key, and the
 /// gpg `option` that writes such a file.
 fn read_keys<K: Deserializable>(file: &[u8], kind: &str, option: &str) -> Result<Vec<K>, KeyError> {
-    let text = text::decode(file);
+    let text = if is_binary(file) { String::new() } else { decode_text(file)? };
     // Normalise the armour: drop its headers, empty lines and indentation.
     let lines: String = text
         .split(['\r', '\n'])

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
+use dockless_runtime::decode_text;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::EncryptionError;
 use super::layer::printable;
 use crate::keys::KeyError;
-use crate::text;
 
 /// What a provider is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +124,7 @@ struct Command {
 /// `OCICRYPT_KEYPROVIDER_CONFIG`.
 pub fn provider_address(file: &[u8], name: &str) -> Result<ProviderAddress, KeyError> {
     let invalid = KeyError::Invalid;
-    let file: Value = serde_json::from_str(&text::decode(file))
+    let file: Value = serde_json::from_str(&decode_text(file)?)
         .map_err(|error| invalid(format!("is not valid JSON: {error}")))?;
     let providers = file["key-providers"].as_object().filter(|providers| !providers.is_empty());
     let providers =

@@ -237,7 +237,7 @@ fn unusable_key_files_are_refused_with_the_cause() {
 
 #[test]
 fn openpgp_keys_from_other_editors_are_read() {
-    let text = crate::text::decode(file!("encryption/rsa.asc"));
+    let text = dockless_runtime::decode_text(file!("encryption/rsa.asc")).unwrap();
     let utf16 = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let quoted = format!("My key:\n  {}\nRegards", text.replace('\n', " \r\n  ")).into_bytes();
     let two = [file!("encryption/curve.asc"), text.as_bytes()].concat();

@@ -9,7 +9,7 @@ macro_rules! file {
 }
 
 fn to_der(pem: &[u8]) -> Vec<u8> {
-    pem_blocks(&text::decode(pem)).unwrap().pop().unwrap().bytes
+    pem_blocks(&decode_text(pem).unwrap()).unwrap().pop().unwrap().bytes
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn protected_keys_need_the_right_password() {
 
 #[test]
 fn files_from_other_editors_give_the_same_key() {
-    let pem = text::decode(file!("p256.pub"));
+    let pem = decode_text(file!("p256.pub")).unwrap();
     let utf16 =
         |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
     for file in [
@@ -60,7 +60,6 @@ fn files_from_other_editors_give_the_same_key() {
         format!("Our key:\n\n  {}\nRegards", pem.replace('\n', " \n  ")).into_bytes(),
         utf16(&format!("\u{feff}{pem}"), u16::to_le_bytes),
         utf16(&format!("\u{feff}{pem}"), u16::to_be_bytes),
-        utf16(&pem, u16::to_le_bytes),
     ] {
         assert_eq!(PublicKey::parse(&file), PublicKey::parse(pem.as_bytes()));
     }
@@ -76,6 +75,7 @@ fn the_wrong_file_is_refused_with_what_it_holds() {
         (&two, "2 public keys"),
         (b" \n", "is empty"),
         (b"ssh-ed25519 AAAA", "SSH key"),
+        (b"-\0-\0-\0", "save it as UTF-8"),
         (b"hello", "holds no public key"),
     ] {
         let message = PublicKey::parse(file).unwrap_err().to_string();

@@ -2,6 +2,7 @@
 
 use std::io::Read;
 
+use dockless_runtime::decode_text;
 use pgp::composed::{Deserializable, Message, SignedPublicKey};
 use pgp::crypto::hash::HashAlgorithm;
 use pgp::packet::Signature;
@@ -23,7 +24,7 @@ pub(super) fn read_keys(file: &[u8]) -> Result<Option<Vec<Key>>, KeyError> {
         return Ok(None);
     }
     let damaged = |_: pgp::errors::Error| KeyError::Invalid(DAMAGED.to_owned());
-    let text = crate::text::decode(file);
+    let text = decode_text(file).unwrap_or_default();
     let mut keys = Vec::new();
     // A binary file is recognised by its first byte, the tag of an OpenPGP packet in the old or the new format. The
     // first branch has the tags of a secret key, and the third branch has those of a public key.

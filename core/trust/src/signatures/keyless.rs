@@ -3,6 +3,7 @@
 //! Such a signature carries a short-lived certificate for an identity, and a proof that the signature was made while
 //! the certificate was valid. Nothing is looked up online.
 
+use dockless_runtime::decode_text;
 use serde::Deserialize;
 use x509_parser::extensions::GeneralName;
 
@@ -117,8 +118,9 @@ pub(super) struct Proofs {
 impl TrustedRoot {
     /// Reads a `trusted_root.json`.
     pub fn parse(file: &[u8]) -> Result<Self, KeyError> {
+        let text = decode_text(file)?;
         let read = || {
-            let file: RootFile = json(crate::text::decode(file).as_bytes(), "it")?;
+            let file: RootFile = json(text.as_bytes(), "it")?;
             let chains = |authorities: Vec<Authority>| -> Verified<Vec<_>> {
                 let chain = |authority: Authority| {
                     let chain =
