@@ -8,7 +8,7 @@
 
 mod agent;
 
-use dockless_oci::{Digest, hex};
+use dockless_oci::Digest;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ pub(super) struct Claims {
     pub(super) access: Vec<ScopeClaim>,
     /// A fingerprint (keyed hash) that ties the token to the password or token with which the caller logged in.
     ///
-    /// It is computed from the stored hash of that credential. Access tokens from older nodes have no fingerprint.
+    /// It is computed from the stored hash of that credential. A login without such a credential has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) password: Option<String>,
     /// If the caller logged in with a personal token or the token of a robot account, the id of that token.

@@ -144,7 +144,7 @@ impl PublicKey {
 
     /// The SHA-256 of the `SubjectPublicKeyInfo`, in hexadecimal digits.
     pub fn fingerprint(&self) -> String {
-        dockless_oci::hex::encode(digest(&SHA256, &self.spki).as_ref())
+        hex::encode(digest(&SHA256, &self.spki))
     }
 }
 

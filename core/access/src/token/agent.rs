@@ -5,7 +5,7 @@
 //! agent can check them but cannot issue them.
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
-use dockless_oci::{RepositoryName, hex};
+use dockless_oci::RepositoryName;
 
 use super::{Claims, Purpose, TOKEN_BYTES_MAX};
 use crate::jwt::{self, Jwt};
@@ -22,7 +22,7 @@ pub struct TokenKey([u8; 32]);
 impl TokenKey {
     /// Reads the 64 hexadecimal digits that `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
-        hex::decode(text)?.try_into().ok().map(Self)
+        hex::FromHex::from_hex(text).ok().map(Self)
     }
 
     pub(crate) fn of_seed(seed: &[u8; 32]) -> Option<Self> {
@@ -54,7 +54,7 @@ impl TokenKey {
 
 impl std::fmt::Display for TokenKey {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&hex::encode(&self.0))
+        formatter.write_str(&hex::encode(self.0))
     }
 }
 

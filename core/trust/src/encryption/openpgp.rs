@@ -7,7 +7,6 @@ use std::io::Read as _;
 
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
 use aws_lc_rs::rsa::PrivateDecryptingKey;
-use dockless_oci::hex;
 use dockless_runtime::decode_text;
 use pgp::composed::{
     Deserializable, Esk, Message, MessageBuilder, PlainSessionKey, SignedPublicKey, SignedSecretKey,
@@ -107,7 +106,7 @@ impl Recipient {
 }
 
 fn name(id: &KeyId) -> String {
-    hex::encode(id.as_ref()).to_uppercase()
+    hex::encode_upper(id)
 }
 
 /// A secret key or subkey that is unlocked, so that it needs no password.

@@ -4,7 +4,6 @@
 use aws_lc_rs::rsa::{
     Pkcs1PrivateDecryptingKey, Pkcs1PublicEncryptingKey, PrivateDecryptingKey, PublicEncryptingKey,
 };
-use dockless_oci::hex;
 use x509_parser::prelude::{FromDer as _, X509Name};
 
 use super::{RECIPIENTS_MAX, aes, random};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dockless_oci::{Descriptor, hex, media_type};
+use dockless_oci::{Descriptor, media_type};
 use serde_json::{Value, json};
 
 use super::*;
@@ -66,10 +66,7 @@ fn of_skopeo() -> Descriptor {
 fn the_cipher_gives_the_known_vector() {
     let (layer, ciphertext) = encrypt(&plain(), &Recipients::default());
     assert_eq!(hex::encode(&ciphertext), "f66faee64ff3f3b87a05872d25404376b32b1e33fb");
-    assert_eq!(
-        hex::encode(&layer.hmac()),
-        "da5d2af133f7e15b3cfb9594f47f4060e78d945c741c593f64af13c0b100ae21"
-    );
+    assert_eq!(hex::encode(layer.hmac()), "da5d2af133f7e15b3cfb9594f47f4060e78d945c741c593f64af13c0b100ae21");
 }
 
 #[test]

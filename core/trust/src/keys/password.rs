@@ -111,7 +111,7 @@ fn pkcs8(der: &[u8], password: &[u8]) -> Option<Vec<u8>> {
 /// `header` has the form `CIPHER,IV`, with the IV in hex.
 fn traditional(header: &str, ciphertext: &[u8], password: &[u8]) -> Option<Vec<u8>> {
     let (name, iv) = header.split_once(',')?;
-    let iv = dockless_oci::hex::decode(&iv.to_ascii_lowercase())?;
+    let iv = hex::decode(iv).ok()?;
     let length = match name {
         "AES-128-CBC" => 16,
         "AES-192-CBC" | "DES-EDE3-CBC" => 24,

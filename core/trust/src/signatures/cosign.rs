@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use dockless_oci::hex;
 use serde::Deserialize;
 use serde_json::Value;
 

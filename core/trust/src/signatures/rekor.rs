@@ -5,7 +5,6 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dockless_oci::hex;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -172,7 +171,7 @@ fn records(body: &Value, leaf: &Certificate, signed: &Signed<'_>) -> Option<bool
         ("hashedrekord", "0.0.1") => (
             bytes("/signature/content")?,
             pem("/signature/publicKey/content")?,
-            message.has_digest(&hex::decode(text("/data/hash/value")?)?),
+            message.has_digest(&hex::decode(text("/data/hash/value")?).ok()?),
         ),
         ("hashedrekord", "0.0.2") => (
             bytes("/hashedRekordV002/signature/content")?,
@@ -182,7 +181,7 @@ fn records(body: &Value, leaf: &Certificate, signed: &Signed<'_>) -> Option<bool
         ("dsse", "0.0.1") => (
             bytes("/signatures/0/signature")?,
             pem("/signatures/0/verifier")?,
-            message.has_payload_digest(&hex::decode(text("/payloadHash/value")?)?),
+            message.has_payload_digest(&hex::decode(text("/payloadHash/value")?).ok()?),
         ),
         ("dsse", "0.0.2") => (
             bytes("/dsseV002/signatures/0/content")?,
@@ -193,7 +192,7 @@ fn records(body: &Value, leaf: &Certificate, signed: &Signed<'_>) -> Option<bool
         ("intoto", "0.0.2") => (
             base64(str::from_utf8(&bytes("/content/envelope/signatures/0/sig")?).ok()?).ok()?,
             pem("/content/envelope/signatures/0/publicKey")?,
-            message.has_payload_digest(&hex::decode(text("/content/payloadHash/value")?)?),
+            message.has_payload_digest(&hex::decode(text("/content/payloadHash/value")?).ok()?),
         ),
         _ => return None,
     };

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use dockless_oci::{Descriptor, Digest, hex, media_type};
+use dockless_oci::{Descriptor, Digest, media_type};
 use serde_json::{Value, json};
 
 use super::algorithm::{self, Hash, Scheme};
@@ -200,7 +200,7 @@ impl Signer {
             "signature": URL_SAFE_NO_PAD.encode(signature),
         });
         let thumbprints: Vec<_> =
-            self.chain.iter().map(|certificate| hex::encode(&Hash::Sha256.of(certificate.der()))).collect();
+            self.chain.iter().map(|certificate| hex::encode(Hash::Sha256.of(certificate.der()))).collect();
         let annotations = json!({
             "io.cncf.notary.x509chain.thumbprint#S256": json!(thumbprints).to_string(),
             "org.opencontainers.image.created": date(now),

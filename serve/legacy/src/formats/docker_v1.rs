@@ -8,7 +8,7 @@ mod pushes;
 use std::fmt;
 use std::str::FromStr;
 
-use dockless_oci::{Descriptor, Digest, hex};
+use dockless_oci::{Descriptor, Digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
@@ -39,13 +39,16 @@ impl FromStr for ImageId {
     type Err = ImageIdError;
 
     fn from_str(text: &str) -> Result<Self, ImageIdError> {
-        hex::decode(text).and_then(|bytes| bytes.try_into().ok()).map(Self).ok_or(ImageIdError)
+        if text.contains(char::is_uppercase) {
+            return Err(ImageIdError);
+        }
+        hex::FromHex::from_hex(text).map(Self).map_err(|_| ImageIdError)
     }
 }
 
 impl fmt::Display for ImageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(&self.0))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

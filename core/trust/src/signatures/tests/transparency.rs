@@ -1,7 +1,5 @@
 //! The keyless bundle of cosign, with proofs of a log whose key the tests have.
 
-use dockless_oci::hex;
-
 use super::*;
 use crate::der::{OCTET_STRING, OID, Reader, SEQUENCE, encode};
 
@@ -35,7 +33,7 @@ fn dsse_body() -> Value {
     let verifier = STANDARD.encode(format!("-----BEGIN {kind}\n{certificate}\n-----END {kind}\n"));
     let envelope = &bundle["dsseEnvelope"];
     json!({"apiVersion": "0.0.1", "kind": "dsse", "spec": {
-        "payloadHash": {"value": hex::encode(&Hash::Sha256.of(&bytes(&envelope["payload"])))},
+        "payloadHash": {"value": hex::encode(Hash::Sha256.of(&bytes(&envelope["payload"])))},
         "signatures": [{"signature": envelope["signatures"][0]["sig"], "verifier": verifier}],
     }})
 }
@@ -63,7 +61,7 @@ fn entry(key: &[u8], body: &Value, time: Option<i64>) -> Value {
     let signature = STANDARD.encode([&log_id()[..4], &sign(key, text.as_bytes())].concat());
     let note = format!("{text}\n— witness.example.org AAAAAAAA\n— log.example.org {signature}\n");
     let body = STANDARD.encode(body);
-    let id = hex::encode(&log_id());
+    let id = hex::encode(log_id());
     let mut entry = json!({
         "logIndex": "7",
         "logId": {"keyId": STANDARD.encode(log_id())},

@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn streams_are_decompressed_in_any_pieces_unless_they_are_cut() {
-        for packed in PACKED.map(|text| dockless_oci::hex::decode(text).unwrap()) {
+        for packed in PACKED.map(|text| hex::decode(text).unwrap()) {
             for piece in [1, 1000] {
                 assert!(decompress(&packed.repeat(2), piece).unwrap() == vec![0; 2_000_000]);
                 assert!(decompress(&packed[..packed.len() - 3], piece).is_err());

@@ -1,8 +1,8 @@
 //! The hashes of a stored file.
 
 use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY as SHA1};
+use dockless_oci::Digest;
 use dockless_oci::digest::{Algorithm, Hasher};
-use dockless_oci::{Digest, hex};
 
 /// Hashes a file in pieces.
 pub struct FileHasher {
@@ -38,7 +38,7 @@ impl FileHasher {
 
     #[must_use]
     pub fn finish(self) -> FileHashes {
-        let sha1 = hex::encode(self.sha1.finish().as_ref());
+        let sha1 = hex::encode(self.sha1.finish());
         FileHashes { digest: self.sha256.finish(), sha1, size: self.size }
     }
 }

@@ -106,25 +106,7 @@ fn value(query: &str, name: &str) -> Option<Vec<u8>> {
 
 fn values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = Vec<u8>> + 'a {
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.filter(move |(own, _)| *own == name).map(|(_, value)| decode(value.as_bytes()))
-}
-
-/// Decodes `%XX`. A wrong escape is kept as it is.
-fn decode(text: &[u8]) -> Vec<u8> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while at < text.len() {
-        let digit = |offset: usize| text.get(at + offset).and_then(|byte| char::from(*byte).to_digit(16));
-        match (text[at], digit(1), digit(2)) {
-            (b'%', Some(high), Some(low)) => {
-                decoded.push(u8::try_from(high * 16 + low).unwrap_or_default());
-                at += 3;
-            }
-            (byte, ..) => {
-                decoded.push(byte);
-                at += 1;
-            }
-        }
-    }
-    decoded
+    pairs
+        .filter(move |(own, _)| *own == name)
+        .map(|(_, value)| percent_encoding::percent_decode_str(value).collect())
 }
