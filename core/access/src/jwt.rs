@@ -1,5 +1,7 @@
 //! The compact form of JSON Web Tokens (RFC 7519): header, claims and signature, separated by dots. Each part is in
 //! base64url without padding (RFC 7515, section 2). This module handles no keys and checks no claims; its callers do.
+//!
+//! The crate `jsonwebtoken` writes the fields of a header in another order, and members accept only the exact header.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -13,6 +13,7 @@ use aws_lc_rs::signature::{self as lc, EcdsaKeyPair, Ed25519KeyPair, KeyPair, Rs
 use dockless_runtime::{NotText, decode_text};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+pub use self::pem::to_pem;
 use self::pem::{PemBlock, pem_blocks};
 use crate::der::{BIT_STRING, INTEGER, OID, Reader, SEQUENCE};
 

@@ -1,6 +1,6 @@
 //! Signatures and encryption of images. Everything here is pure: no network, no disk, no clock.
 
-pub mod der;
+mod der;
 pub mod encryption;
 pub mod fuzz;
 pub mod keys;

@@ -4,7 +4,6 @@
 //! new ones. Finding the manifests and reading the layers is up to the caller.
 
 mod algorithm;
-mod cbor;
 mod certificates;
 mod cosign;
 mod error;

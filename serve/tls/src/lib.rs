@@ -17,8 +17,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 pub use dockless_rest::node::{DomainCertificate, Trust};
 use dockless_runtime::metric::Gauge;
 use dockless_runtime::metric::collector::Collector;
@@ -40,9 +38,6 @@ use given::GivenFiles;
 pub use given::repaired_pem;
 use named::{ISSUED_MAX, NamedLeaves};
 use validity::Validity;
-
-/// Line length of PEM (RFC 7468, section 2).
-const PEM_LINE_CHARS: usize = 64;
 
 /// How often names, validity and given files are checked. A new address of the machine is in the certificate this soon.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -394,12 +389,5 @@ pub fn fingerprint(der: &[u8]) -> String {
 /// A certificate in PEM (RFC 7468).
 #[must_use]
 pub fn certificate_pem(der: &[u8]) -> String {
-    let encoded = STANDARD.encode(der);
-    let mut text = "-----BEGIN CERTIFICATE-----\n".to_owned();
-    for line in encoded.as_bytes().chunks(PEM_LINE_CHARS).map(String::from_utf8_lossy) {
-        text.push_str(&line);
-        text.push('\n');
-    }
-    text.push_str("-----END CERTIFICATE-----\n");
-    text
+    dockless_trust::keys::to_pem("CERTIFICATE", der)
 }

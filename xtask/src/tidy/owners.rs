@@ -68,7 +68,8 @@ const PACKAGES: &[(&[&str], &[&str])] = &[
     (&["openraft"], &["net/cluster"]),
     (&["libp2p", "libp2p-stream"], &["net/transport"]),
     (&["s3s"], &["serve/s3"]),
-    (&["pgp"], &["core/trust"]),
+    (&["pgp", "pem", "cbor4ii"], &["core/trust"]),
+    (&["bt_bencode"], &["serve/legacy"]),
 ];
 
 const ONLY_TESTS: &str = "this exists only for tests";

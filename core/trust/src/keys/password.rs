@@ -1,4 +1,6 @@
 //! Decrypts private keys that are protected by a password: PKCS#8, OpenSSL's traditional format, and cosign's.
+//!
+//! The crate `pkcs5` would link its own ciphers and hashes, and refuses an HMAC whose optional parameters are absent.
 
 use std::num::NonZeroU32;
 

@@ -1,7 +1,10 @@
-//! The PEM blocks of a text.
+//! Reads and writes PEM.
+//!
+//! The crate `pem` only writes here. Its reader skips a block that is cut off, and refuses one with an empty line.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
+use pem::{EncodeConfig, LineEnding, Pem};
 
 use super::KeyError;
 
@@ -29,4 +32,9 @@ pub(crate) fn pem_blocks(text: &str) -> Result<Vec<PemBlock>, KeyError> {
         blocks.push(PemBlock { label: label.to_owned(), cipher, bytes });
     }
     Ok(blocks)
+}
+
+/// One block in PEM (RFC 7468), as openssl writes it.
+pub fn to_pem(label: &str, der: &[u8]) -> String {
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }

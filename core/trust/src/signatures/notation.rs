@@ -2,11 +2,15 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use cbor4ii::core::RawValue;
+use cbor4ii::core::dec::{Decode, Read as _};
+use cbor4ii::core::enc::Encode as _;
+use cbor4ii::core::types::{Bytes, Map, Tag};
+use cbor4ii::core::utils::{BufWriter, SliceReader};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::algorithm::{self, Hash, Scheme};
-use super::cbor::{Item, encode_bytes};
 use super::certificates::{check_code_signing, read_chain};
 use super::{Base64, Check, Verified, VerifyError, json, key_name, parse_date, timestamp};
 use crate::keys::KeyKind;
@@ -157,45 +161,72 @@ fn read_jws(content: &[u8]) -> Verified<Envelope> {
 
 /// Reads a `COSE_Sign1` envelope (RFC 9052). The negative numbers come from the registry of COSE algorithms.
 fn read_cose(content: &[u8]) -> Option<Envelope> {
-    let whole = Item::parse(content)?;
-    let [Item::Bytes(header), unprotected, Item::Bytes(payload), Item::Bytes(signature)] = whole.items()
-    else {
-        return None;
-    };
-    let protected = Item::parse(header)?;
-    let algorithm = match protected.get(&Item::Integer(COSE_ALGORITHM))? {
-        Item::Integer(-7) => "ES256",
-        Item::Integer(-35) => "ES384",
-        Item::Integer(-36) => "ES512",
-        Item::Integer(-37) => "PS256",
-        Item::Integer(-38) => "PS384",
-        Item::Integer(-39) => "PS512",
+    let [header, unprotected, payload, signature] = items(content).try_into().ok()?;
+    let (header, payload) = (bytes(header)?, bytes(payload)?);
+    let (protected, unprotected) = (Headers(cbor(header)?), Headers(cbor(unprotected)?));
+    let algorithm = match cbor::<i64>(protected.get(COSE_ALGORITHM)?) {
+        Some(-7) => "ES256",
+        Some(-35) => "ES384",
+        Some(-36) => "ES512",
+        Some(-37) => "PS256",
+        Some(-38) => "PS384",
+        Some(-39) => "PS512",
         _ => "unknown",
     };
-    let critical = protected.get(&Item::Integer(COSE_CRITICAL))?.items().iter();
-    let chain = unprotected.get(&Item::Integer(COSE_CHAIN))?.items().iter();
+    let critical = items(protected.get(COSE_CRITICAL)?).into_iter();
+    let chain = items(unprotected.get(COSE_CHAIN)?).into_iter();
+    // The `Sig_structure` of COSE: a CBOR array of the text "Signature1", the protected header, empty external data, and
+    // the payload.
+    let mut message = BufWriter::new(b"\x84\x6aSignature1".to_vec());
+    for part in [header, &[], payload] {
+        Bytes(part).encode(&mut message).ok()?;
+    }
     Some(Envelope {
-        // The `Sig_structure` of COSE: a CBOR array of the text "Signature1", the protected header, empty external
-        // data, and the payload.
-        message: [
-            b"\x84\x6aSignature1".to_vec(),
-            encode_bytes(header),
-            encode_bytes(&[]),
-            encode_bytes(payload),
-        ]
-        .concat(),
-        signature: signature.to_vec(),
+        message: message.into_inner(),
+        signature: bytes(signature)?.to_vec(),
         payload: payload.to_vec(),
         algorithm: algorithm.to_owned(),
-        content_type: protected.get(&Item::Integer(COSE_CONTENT_TYPE))?.text()?.to_owned(),
-        scheme: protected.get(&Item::Text(SIGNING_SCHEME))?.text()?.to_owned(),
-        critical: critical.map(|name| name.text().unwrap_or("a number").to_owned()).collect(),
-        expiry: match protected.get(&Item::Text(EXPIRY)) {
+        content_type: cbor::<&str>(protected.get(COSE_CONTENT_TYPE)?)?.to_owned(),
+        scheme: cbor::<&str>(protected.get(SIGNING_SCHEME)?)?.to_owned(),
+        critical: critical.map(|name| cbor(name).unwrap_or("a number").to_owned()).collect(),
+        expiry: match protected.get(EXPIRY) {
+            Some(time) => Some(cbor(time)?),
             None => None,
-            Some(Item::Integer(time)) => Some(*time),
-            Some(_) => return None,
         },
-        chain: chain.map(|der| Some(der.bytes()?.to_vec())).collect::<Option<_>>()?,
-        timestamp: unprotected.get(&Item::Text(TIMESTAMP)).and_then(Item::bytes).map(<[u8]>::to_vec),
+        chain: chain.map(|der| Some(bytes(der)?.to_vec())).collect::<Option<_>>()?,
+        timestamp: unprotected.get(TIMESTAMP).and_then(bytes).map(<[u8]>::to_vec),
     })
+}
+
+/// The headers of a COSE envelope. Only those that are asked for are decoded.
+struct Headers<'a>(Map<Vec<(RawValue<'a>, RawValue<'a>)>>);
+
+impl<'a> Headers<'a> {
+    fn get<L: Decode<'a> + PartialEq>(&self, label: L) -> Option<&'a [u8]> {
+        let Self(Map(headers)) = self;
+        let (_, value) = headers.iter().find(|(name, _)| cbor(name.as_bytes()).as_ref() == Some(&label))?;
+        Some(value.as_bytes())
+    }
+}
+
+/// Decodes exactly one CBOR item, and skips its tag.
+fn cbor<'a, T: Decode<'a>>(item: &'a [u8]) -> Option<T> {
+    let mut reader = SliceReader::new(item);
+    if Tag::tag(&mut reader).is_err() {
+        reader = SliceReader::new(item);
+    }
+    let value = T::decode(&mut reader).ok()?;
+    reader.fill(1).ok()?.as_ref().is_empty().then_some(value)
+}
+
+fn bytes(item: &[u8]) -> Option<&[u8]> {
+    cbor(item).map(|Bytes(bytes)| bytes)
+}
+
+/// The items of an array, or else this item alone.
+fn items(item: &[u8]) -> Vec<&[u8]> {
+    match cbor::<Vec<RawValue<'_>>>(item) {
+        Some(items) => items.iter().map(RawValue::as_bytes).collect(),
+        None => vec![item],
+    }
 }

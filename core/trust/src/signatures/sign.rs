@@ -13,7 +13,7 @@ use super::{
     key_name, notation,
 };
 use crate::der::{BIT_STRING, INTEGER, OCTET_STRING, OID, SEQUENCE, SET, encode};
-use crate::keys::{Certificate, KeyKind, PrivateKey};
+use crate::keys::{Certificate, KeyKind, PrivateKey, to_pem};
 
 /// The DER tag of a UTF-8 string. The next two constants are the tags of the two time formats.
 const UTF8_STRING: u8 = 0x0c;
@@ -99,9 +99,7 @@ impl Signer {
 
     /// The certificate that notation must trust, in PEM.
     pub fn root_certificate(&self) -> Option<String> {
-        let text = STANDARD.encode(self.chain.last()?.der());
-        let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
-        Some(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
+        Some(to_pem("CERTIFICATE", self.chain.last()?.der()))
     }
 
     /// Signs `image`. `name` is the image's repository, as clients address it.

@@ -3,17 +3,13 @@
 use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::rsa::{KeyPair, KeySize, PrivateDecryptingKey};
 use aws_lc_rs::signature::{KeyPair as _, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_SHA256, UnparsedPublicKey};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use dockless_trust::keys::{PrivateKey, PublicKey, to_pem};
 
 /// The label of a secret key (PKCS #8).
 const SECRET: &str = "PRIVATE KEY";
 
 /// The label of a public key (PKCS #1).
 const PUBLIC: &str = "RSA PUBLIC KEY";
-
-/// The length of a line in PEM (RFC 7468).
-const LINE_BYTES: usize = 64;
 
 /// A key that cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +32,7 @@ impl NamespaceKey {
 
     /// Reads a key that [`NamespaceKey::secret`] wrote.
     pub fn read(pem: &str) -> Result<Self, KeyError> {
-        let der = read_pem(pem, SECRET).ok_or(KeyError)?;
+        let der = PrivateKey::parse(pem.as_bytes(), None).map_err(|_| KeyError)?.pkcs8_der().to_vec();
         let pair = KeyPair::from_pkcs8(&der).map_err(|_| KeyError)?;
         Ok(Self { der, pair })
     }
@@ -44,13 +40,13 @@ impl NamespaceKey {
     /// The secret key in PEM.
     #[must_use]
     pub fn secret(&self) -> String {
-        write_pem(&self.der, SECRET)
+        to_pem(SECRET, &self.der)
     }
 
     /// The public key in PEM.
     #[must_use]
     pub fn public(&self) -> String {
-        write_pem(self.pair.public_key().as_ref(), PUBLIC)
+        to_pem(PUBLIC, self.pair.public_key().as_ref())
     }
 
     /// Signs with RSA (PKCS #1 v1.5) and SHA-256.
@@ -80,24 +76,6 @@ pub fn fingerprint(public: &str) -> String {
 
 /// Whether the key in `pem` made the signature.
 pub(super) fn is_signed(pem: &str, bytes: &[u8], signature: &[u8]) -> Result<bool, KeyError> {
-    let der = read_pem(pem, PUBLIC).ok_or(KeyError)?;
-    let key = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, der);
-    Ok(key.verify(bytes, signature).is_ok())
-}
-
-fn write_pem(der: &[u8], label: &str) -> String {
-    let encoded = STANDARD.encode(der);
-    let mut text = format!("-----BEGIN {label}-----\n");
-    for line in encoded.as_bytes().chunks(LINE_BYTES) {
-        text.extend(line.iter().copied().map(char::from));
-        text.push('\n');
-    }
-    text + &format!("-----END {label}-----\n")
-}
-
-fn read_pem(text: &str, label: &str) -> Option<Vec<u8>> {
-    let (_, rest) = text.split_once(&format!("-----BEGIN {label}-----"))?;
-    let (body, _) = rest.split_once(&format!("-----END {label}-----"))?;
-    let body: String = body.split_whitespace().collect();
-    STANDARD.decode(body).ok()
+    let key = PublicKey::parse(pem.as_bytes()).map_err(|_| KeyError)?;
+    Ok(UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, key.raw()).verify(bytes, signature).is_ok())
 }
