@@ -1,14 +1,13 @@
 //! BitTorrent: torrent files of blobs (BEP 3, 19), and a tracker (BEP 3, 7, 23, 48).
 
-mod bencode;
 mod request;
 #[cfg(test)]
 mod tests;
 mod tracker;
 
 use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY as SHA1, digest};
+use bt_bencode::Value;
 
-pub use bencode::Value;
 pub use request::{Announce, Event, RequestError, info_hashes};
 pub use tracker::{GROUP_PEERS_MAX, Group, Tracker, failure};
 
@@ -99,34 +98,36 @@ pub struct Torrent {
 
 impl Torrent {
     fn info(&self) -> Value {
-        let mut members =
-            vec![("name", Value::text(&self.name)), ("pieces", Value::Bytes(self.pieces.clone()))];
+        let mut members = vec![
+            ("name", Value::from(self.name.as_str())),
+            ("pieces", Value::ByteStr(self.pieces.clone().into())),
+        ];
         let size = match &self.content {
             Content::File(size) => {
-                members.push(("length", Value::number(*size)));
+                members.push(("length", Value::from(*size)));
                 *size
             }
             Content::Directory(files) => {
                 let file = |(path, size): &(Vec<String>, u64)| {
-                    let path = path.iter().map(|part| Value::text(part)).collect();
-                    Value::dictionary([("length", Value::number(*size)), ("path", Value::List(path))])
+                    let path = path.iter().map(|part| Value::from(part.as_str())).collect();
+                    dictionary([("length", Value::from(*size)), ("path", Value::List(path))])
                 };
                 members.push(("files", Value::List(files.iter().map(file).collect())));
                 files.iter().map(|(_, size)| size).sum()
             }
         };
-        members.push(("piece length", Value::number(piece_bytes(size))));
+        members.push(("piece length", Value::from(piece_bytes(size))));
         if self.private {
-            members.push(("private", Value::number(1)));
+            members.push(("private", Value::from(1)));
         }
-        Value::dictionary(members)
+        dictionary(members)
     }
 
     /// The hash by which peers find each other.
     #[must_use]
     pub fn info_hash(&self) -> InfoHash {
         let mut hash = [0; HASH_BYTES];
-        hash.copy_from_slice(digest(&SHA1, &self.info().encode()).as_ref());
+        hash.copy_from_slice(digest(&SHA1, &bencode(&self.info())).as_ref());
         hash
     }
 
@@ -134,10 +135,18 @@ impl Torrent {
     #[must_use]
     pub fn encode(&self, announce: &str, seed: &str) -> Vec<u8> {
         let members = [
-            ("announce", Value::text(announce)),
+            ("announce", Value::from(announce)),
             ("info", self.info()),
-            ("url-list", Value::List(vec![Value::text(seed)])),
+            ("url-list", Value::List(vec![Value::from(seed)])),
         ];
-        Value::dictionary(members).encode()
+        bencode(&dictionary(members))
     }
+}
+
+fn dictionary<'a>(members: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
+    Value::Dict(members.into_iter().map(|(name, value)| (name.into(), value)).collect())
+}
+
+fn bencode(value: &Value) -> Vec<u8> {
+    bt_bencode::to_vec(value).expect("every value can be encoded")
 }

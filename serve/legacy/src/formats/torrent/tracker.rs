@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use super::{Announce, Event, HASH_BYTES, InfoHash, Value};
+use bt_bencode::Value;
+
+use super::{Announce, Event, HASH_BYTES, InfoHash, bencode, dictionary};
 
 /// How often clients announce themselves.
 const INTERVAL: Duration = Duration::from_secs(30 * 60);
@@ -50,7 +52,7 @@ struct Peer {
 /// An answer that tells why there is none. Its status is 200, so that clients show it.
 #[must_use]
 pub fn failure(reason: &str) -> Vec<u8> {
-    Value::dictionary([("failure reason", Value::text(reason))]).encode()
+    bencode(&dictionary([("failure reason", Value::from(reason))]))
 }
 
 impl Tracker {
@@ -83,29 +85,29 @@ impl Tracker {
         let wanted = if announce.event == Event::Stopped { 0 } else { announce.wanted };
         let peers: Vec<_> = members.peers.iter().filter(useful).take(wanted).collect();
         let mut answer = vec![
-            ("interval", Value::number(INTERVAL.as_secs())),
-            ("min interval", Value::number(INTERVAL_MIN.as_secs())),
-            ("tracker id", Value::text("dockless")),
-            ("complete", Value::number(complete)),
-            ("incomplete", Value::number(incomplete)),
+            ("interval", Value::from(INTERVAL.as_secs())),
+            ("min interval", Value::from(INTERVAL_MIN.as_secs())),
+            ("tracker id", Value::from("dockless")),
+            ("complete", Value::from(complete)),
+            ("incomplete", Value::from(incomplete)),
         ];
         if announce.compact {
-            answer.push(("peers", Value::Bytes(compact(&peers, false))));
-            answer.push(("peers6", Value::Bytes(compact(&peers, true))));
+            answer.push(("peers", Value::ByteStr(compact(&peers, false).into())));
+            answer.push(("peers6", Value::ByteStr(compact(&peers, true).into())));
         } else {
             let peer = |(id, peer): &(&[u8; HASH_BYTES], &Peer)| {
                 let mut members = vec![
-                    ("ip", Value::text(&peer.address.ip().to_string())),
-                    ("port", Value::number(peer.address.port().into())),
+                    ("ip", Value::from(peer.address.ip().to_string())),
+                    ("port", Value::from(peer.address.port())),
                 ];
                 if !announce.no_peer_id {
-                    members.push(("peer id", Value::Bytes(id.to_vec())));
+                    members.push(("peer id", Value::ByteStr(id.to_vec().into())));
                 }
-                Value::dictionary(members)
+                dictionary(members)
             };
             answer.push(("peers", Value::List(peers.iter().map(peer).collect())));
         }
-        Value::dictionary(answer).encode()
+        bencode(&dictionary(answer))
     }
 
     /// How many clients some torrents have.
@@ -115,14 +117,14 @@ impl Tracker {
             self.expire(group, now);
             let Some(members) = self.groups.get(group) else { continue };
             let (complete, incomplete) = members.counts();
-            let counts = Value::dictionary([
-                ("complete", Value::number(complete)),
-                ("downloaded", Value::number(members.downloaded)),
-                ("incomplete", Value::number(incomplete)),
+            let counts = dictionary([
+                ("complete", Value::from(complete)),
+                ("downloaded", Value::from(members.downloaded)),
+                ("incomplete", Value::from(incomplete)),
             ]);
-            files.insert(group.info_hash.to_vec(), counts);
+            files.insert(group.info_hash.to_vec().into(), counts);
         }
-        Value::dictionary([("files", Value::Dictionary(files))]).encode()
+        bencode(&dictionary([("files", Value::Dict(files))]))
     }
 
     fn knows(&self, group: &Group, id: &[u8; HASH_BYTES]) -> bool {
