@@ -10,8 +10,7 @@ use std::time::Duration;
 use dockless_common::call::Call;
 use dockless_oci::RepositoryName;
 use dockless_registry::{Error, Registry};
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
-use dockless_runtime::{BoxFuture, Disk, Runtime};
+use dockless_runtime::{BoxFuture, Disk, Runtime, StateFile, Worker};
 use dockless_trust::openpgp::SigningKey;
 use tokio::sync::Mutex;
 
@@ -43,11 +42,12 @@ impl Purpose {
         }
     }
 
-    fn path(&self, directory: &Path) -> PathBuf {
-        match self {
+    fn file(&self, directory: &Path) -> StateFile<Vec<u8>> {
+        let path = match self {
             Self::Appc => directory.join("appc.asc"),
             Self::Files(namespace) => directory.join(NAMESPACES).join(format!("{namespace}.pem")),
-        }
+        };
+        StateFile::bytes(path, FILE_BYTES_MAX).creating_directory()
     }
 
     fn generate(&self, runtime: &Runtime) -> io::Result<String> {
@@ -62,10 +62,8 @@ impl Purpose {
 
     /// The key in the file of this node, if there is one.
     fn read(&self, disk: &dyn Disk, directory: &Path) -> io::Result<Option<String>> {
-        let text = match read_file(disk, &self.path(directory), FILE_BYTES_MAX) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => String::from_utf8_lossy(&read?).into_owned(),
-        };
+        let Some(bytes) = self.file(directory).load(disk)? else { return Ok(None) };
+        let text = String::from_utf8_lossy(&bytes).into_owned();
         match self {
             Self::Appc => drop(SigningKey::read(&text).map_err(io::Error::other)?),
             Self::Files(_) => drop(NamespaceKey::read(&text).map_err(io::Error::other)?),
@@ -117,11 +115,10 @@ impl KeyFiles {
             keys = self.all(call, purpose).await?;
         }
         let is_alone = !call.registry.jobs().workers().own.shares_state;
-        let file = self.directory.as_deref().filter(|_| is_alone).map(|directory| purpose.path(directory));
+        let file = self.directory.as_deref().filter(|_| is_alone).map(|directory| purpose.file(directory));
         if keys.is_empty() {
             let (runtime, wanted) = (call.runtime.clone(), purpose.clone());
-            let made =
-                call.runtime.blocking("make a key", move || create(&runtime, &wanted, file.as_deref()));
+            let made = call.runtime.blocking("make a key", move || create(&runtime, &wanted, file));
             keys.push(made.await?.map_err(|error| purpose.unusable(error))?);
         }
         let added = call.registry.shared_keys().add(&purpose.name(), &keys[0]).await;
@@ -140,18 +137,22 @@ impl KeyFiles {
     pub fn keep_shared(self, registry: Registry, runtime: Runtime) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut shared_in = None;
-            loop {
+            let mut worker = Worker::every(&runtime, "sharing the keys of the older protocols", CHECK_EVERY);
+            while worker.next_round().await {
                 let workers = registry.jobs().workers();
                 let now = Some((workers.topology, workers.own.shares_state));
+                let mut result = Ok(());
                 if shared_in != now && workers.is_settled {
                     match self.share(&registry, &runtime).await {
                         Ok(()) | Err(Error::ReadOnly) => shared_in = now,
+                        Err(error @ Error::Internal(_)) => result = Err(error),
+                        // The node reports a missing quorum or a full disk itself.
                         Err(error) => {
                             tracing::debug!(%error, "cannot share the keys of the older protocols; retrying")
                         }
                     }
                 }
-                runtime.clock.sleep(CHECK_EVERY).await;
+                worker.record(&result);
             }
         })
     }
@@ -181,11 +182,10 @@ impl KeyFiles {
 }
 
 /// Makes a key. A node alone also keeps it in a `file`, so that it signs with it after it has joined others.
-fn create(runtime: &Runtime, purpose: &Purpose, file: Option<&Path>) -> io::Result<String> {
+fn create(runtime: &Runtime, purpose: &Purpose, file: Option<StateFile<Vec<u8>>>) -> io::Result<String> {
     let key = purpose.generate(runtime)?;
     if let Some(file) = file {
-        create_dir_durable(&*runtime.disk, file.parent().unwrap_or(file))?;
-        write_file_durable(&*runtime.disk, file, key.as_bytes(), true)?;
+        file.save(&*runtime.disk, &key.clone().into_bytes())?;
     }
     Ok(key)
 }

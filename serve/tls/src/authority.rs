@@ -3,8 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
-use dockless_runtime::{Clock, Disk, Entropy};
+use dockless_runtime::{Clock, Disk, Entropy, StateFile, decode_text};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, SerialNumber, date_time_ymd,
@@ -99,17 +98,9 @@ impl Authority {
         params.not_before = date_time_ymd(FIRST_YEAR, 1, 1);
         params.not_after = date_time_ymd(year.max(FIRST_YEAR) + YEARS, month, 1);
         let pem = params.self_signed(&key).map_err(crypto)?.pem();
-        let failed = |path: &Path| {
-            let path = path.to_owned();
-            move |error: std::io::Error| TlsError::File { path, reason: error.to_string() }
-        };
-        create_dir_durable(disk, keys).map_err(failed(keys))?;
-        let key_path = keys.join(KEY_FILE);
-        write_file_durable(disk, &key_path, key.serialize_pem().as_bytes(), true)
-            .map_err(failed(&key_path))?;
+        pem_file(&keys.join(KEY_FILE)).creating_directory().save(disk, &key.serialize_pem())?;
         let certificate_path = keys.join(CERTIFICATE_FILE);
-        write_file_durable(disk, &certificate_path, pem.as_bytes(), false)
-            .map_err(failed(&certificate_path))?;
+        pem_file(&certificate_path).public().save(disk, &pem)?;
         Ok(Self { path: certificate_path, pem, key })
     }
 
@@ -143,19 +134,23 @@ impl Authority {
     }
 }
 
-/// The text of a small file; `None` if it does not exist.
+pub(super) fn pem_file(path: &Path) -> StateFile<String> {
+    StateFile::with_format(
+        path,
+        PEM_BYTES_MAX,
+        |pem: &String| Ok(pem.clone().into_bytes()),
+        |bytes| Ok(decode_text(bytes)?),
+    )
+}
+
+/// The text of a PEM file; `None` if it does not exist.
 pub(super) fn read_text(disk: &dyn Disk, path: &Path) -> Result<Option<String>, TlsError> {
-    match read_file(disk, path, PEM_BYTES_MAX) {
-        Ok(bytes) => match dockless_runtime::decode_text(&bytes) {
-            Ok(text) => Ok(Some(text)),
-            Err(_) => Err(unusable(
-                path,
-                &"is not a text file, so it is not PEM: `openssl` converts DER and PKCS#12 to PEM",
-            )),
-        },
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(TlsError::File { path: path.to_owned(), reason: error.to_string() }),
-    }
+    pem_file(path).load(disk).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => {
+            unusable(path, &"is not a text file, so it is not PEM: `openssl` converts DER and PKCS#12 to PEM")
+        }
+        _ => error.into(),
+    })
 }
 
 pub(super) fn unusable(path: &Path, problem: &dyn std::fmt::Display) -> TlsError {

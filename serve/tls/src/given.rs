@@ -1,5 +1,6 @@
 //! Certificate files given by the user, read again when they change.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -101,7 +102,7 @@ impl GivenFiles {
     }
 
     fn text(&self, disk: &dyn Disk, path: &Path) -> Result<String, TlsError> {
-        let missing = || TlsError::File { path: path.to_owned(), reason: "no such file".to_owned() };
+        let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{}: no such file", path.display()));
         let text = read_text(disk, path)?.ok_or_else(missing)?;
         Ok(repaired_pem(&text))
     }

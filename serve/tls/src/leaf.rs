@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use dockless_runtime::disk::write_file_durable;
 use dockless_runtime::{Clock, Disk, Entropy};
 use rcgen::{
     Certificate, CertificateParams, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
@@ -14,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::TlsError;
-use super::authority::{Authority, crypto, date, name, read_text, serial};
+use super::authority::{Authority, crypto, date, name, pem_file, read_text, serial};
 
 /// The leaf and its key are in one file, so that a power cut cannot mix two versions.
 const LEAF_FILE: &str = "leaf.pem";
@@ -44,8 +43,7 @@ pub(super) fn open_or_renew(
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(crypto)?;
     let leaf = sign(authority, &key, names, clock, entropy)?;
     let pem = format!("{}{}", leaf.pem(), key.serialize_pem());
-    write_file_durable(disk, &path, pem.as_bytes(), true)
-        .map_err(|error| TlsError::File { path: path.clone(), reason: error.to_string() })?;
+    pem_file(&path).save(disk, &pem)?;
     certified(authority, &pem).ok_or_else(|| TlsError::Crypto("the new leaf cannot be read back".to_owned()))
 }
 

@@ -21,7 +21,7 @@ pub use dockless_rest::node::{DomainCertificate, Trust};
 use dockless_runtime::metric::Gauge;
 use dockless_runtime::metric::collector::Collector;
 use dockless_runtime::metric::encoding::{DescriptorEncoder, EncodeMetric as _};
-use dockless_runtime::{BoxFuture, Lru, MetricRegistry, Runtime, Shutdown};
+use dockless_runtime::{BoxFuture, Lru, MetricRegistry, Runtime, Shutdown, Worker};
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use rustls::ServerConfig;
@@ -46,13 +46,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read or written.
-    #[error("{path}: {reason}")]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The error of the disk.
-        reason: String,
-    },
+    #[error(transparent)]
+    File(#[from] std::io::Error),
     /// A file has invalid content.
     #[error("{path} {problem}")]
     Unusable {
@@ -307,26 +302,25 @@ impl Certificates {
     }
 
     async fn refresh_regularly(&self) {
-        let (mut last_problem, mut last_warning) = (None, None);
-        loop {
-            let warning = self.problem();
-            if let Some(warning) = &warning
-                && last_warning.as_ref() != Some(warning)
-            {
-                tracing::warn!("{warning}");
-            }
-            last_warning = warning;
-            self.runtime.clock.sleep(REFRESH_INTERVAL).await;
-            let problem = self.refresh().await.err().map(|error| error.to_string());
-            // Logs each problem once, not twice a minute.
-            if let Some(problem) = &problem
-                && last_problem.as_ref() != Some(problem)
-            {
-                tracing::error!(%problem, "the certificates cannot be renewed; the old ones stay in use");
-            }
-            last_problem = problem;
+        let mut worker = Worker::every(&self.runtime, "refreshing the certificates", REFRESH_INTERVAL)
+            .first_after(REFRESH_INTERVAL);
+        let mut logged = None;
+        warn_once(self.problem(), &mut logged);
+        while worker.next_round().await {
+            worker.record(&self.refresh().await);
+            warn_once(self.problem(), &mut logged);
         }
     }
+}
+
+/// Logs a problem of a certificate, unless it is the one that was `logged` last.
+fn warn_once(problem: Option<String>, logged: &mut Option<String>) {
+    if let Some(problem) = &problem
+        && logged.as_ref() != Some(problem)
+    {
+        tracing::warn!("{problem}");
+    }
+    *logged = problem;
 }
 
 #[derive(Debug)]

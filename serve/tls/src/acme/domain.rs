@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dockless_registry::access::RowError;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{Backoff, Runtime, timeout};
+use dockless_runtime::{Backoff, Runtime, Worker, timeout};
 use instant_acme::ChallengeType;
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
@@ -20,7 +20,7 @@ use super::issued::Issued;
 use super::order::{Client, LIMITED_MAX, ORDER_MAX, OrderError, PendingOrder, challenge_certificate};
 use super::row::{FailedOrders, Lease, RateLimit, Row, State};
 use crate::validity::day;
-use crate::{DomainCertificate, TlsError};
+use crate::{DomainCertificate, TlsError, warn_once};
 
 /// How often the row is read. The jitter lets members take turns, in case one cannot reach the authority.
 const CHECKS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
@@ -168,18 +168,15 @@ impl Domain {
         known.ledger_error.clone().or_else(of_order).filter(|_| self.is_due(known.served.as_deref()))
     }
 
-    /// Follows the row, and orders certificates when they are due. Never ends.
+    /// Follows the row, and orders certificates when they are due. Never ends. [`Domain::problem`] reports failures.
     pub(crate) async fn keep_renewed(&self) {
         let (mut checks, mut logged) = (CHECKS, None);
-        loop {
+        let mut worker = Worker::every(&self.runtime, "renewing a certificate by ACME", CHECKS.delay(0));
+        while worker.next_round().await {
             let error = self.check().await.err().map(|error| OrderError::Ledger(error).to_string());
             self.known.lock().ledger_error = error;
-            let problem = self.cause().and_then(|_| self.problem());
-            if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
-                tracing::warn!("{problem}");
-            }
-            logged = problem;
-            self.runtime.clock.sleep(checks.next_delay(&*self.runtime.entropy)).await;
+            warn_once(self.cause().and_then(|_| self.problem()), &mut logged);
+            worker.set_period(checks.next_delay(&*self.runtime.entropy));
         }
     }
 
