@@ -1,6 +1,5 @@
 //! The node's own certificate authority (CA), created at the first start.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use dockless_runtime::{Clock, Disk, Entropy, StateFile, decode_text};
@@ -98,9 +97,9 @@ impl Authority {
         params.not_before = date_time_ymd(FIRST_YEAR, 1, 1);
         params.not_after = date_time_ymd(year.max(FIRST_YEAR) + YEARS, month, 1);
         let pem = params.self_signed(&key).map_err(crypto)?.pem();
-        pem_file(&keys.join(KEY_FILE)).creating_directory().save(disk, &key.serialize_pem())?;
+        pem_file(&keys.join(KEY_FILE)).creating_directory().save(disk, &key.serialize_pem().into())?;
         let certificate_path = keys.join(CERTIFICATE_FILE);
-        pem_file(&certificate_path).public().save(disk, &pem)?;
+        pem_file(&certificate_path).public().save(disk, &pem.clone().into())?;
         Ok(Self { path: certificate_path, pem, key })
     }
 
@@ -134,22 +133,15 @@ impl Authority {
     }
 }
 
-pub(super) fn pem_file(path: &Path) -> StateFile<String> {
-    StateFile::with_format(
-        path,
-        PEM_BYTES_MAX,
-        |pem: &String| Ok(pem.clone().into_bytes()),
-        |bytes| Ok(decode_text(bytes)?),
-    )
+pub(super) fn pem_file(path: &Path) -> StateFile<Vec<u8>> {
+    StateFile::bytes(path, PEM_BYTES_MAX)
 }
 
 /// The text of a PEM file; `None` if it does not exist.
 pub(super) fn read_text(disk: &dyn Disk, path: &Path) -> Result<Option<String>, TlsError> {
-    pem_file(path).load(disk).map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => {
-            unusable(path, &"is not a text file, so it is not PEM: `openssl` converts DER and PKCS#12 to PEM")
-        }
-        _ => error.into(),
+    let text = pem_file(path).load(disk)?.as_deref().map(decode_text).transpose();
+    text.map_err(|_| {
+        unusable(path, &"is not a text file, so it is not PEM: `openssl` converts DER and PKCS#12 to PEM")
     })
 }
 

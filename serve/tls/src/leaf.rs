@@ -43,7 +43,7 @@ pub(super) fn open_or_renew(
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(crypto)?;
     let leaf = sign(authority, &key, names, clock, entropy)?;
     let pem = format!("{}{}", leaf.pem(), key.serialize_pem());
-    pem_file(&path).save(disk, &pem)?;
+    pem_file(&path).save(disk, &pem.clone().into())?;
     certified(authority, &pem).ok_or_else(|| TlsError::Crypto("the new leaf cannot be read back".to_owned()))
 }
 

@@ -175,8 +175,8 @@ fn read_cose(content: &[u8]) -> Option<Envelope> {
     };
     let critical = items(protected.get(COSE_CRITICAL)?).into_iter();
     let chain = items(unprotected.get(COSE_CHAIN)?).into_iter();
-    // The `Sig_structure` of COSE: a CBOR array of the text "Signature1", the protected header, empty external data, and
-    // the payload.
+    // The `Sig_structure` of COSE: a CBOR array of the text "Signature1", the protected header, empty external data,
+    // and the payload.
     let mut message = BufWriter::new(b"\x84\x6aSignature1".to_vec());
     for part in [header, &[], payload] {
         Bytes(part).encode(&mut message).ok()?;
