@@ -11,7 +11,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_peers::wire::{TicketAnswer, TicketRequest, key_of};
-use dockless_peers::{Asked, GONE_AFTER, Peers, SILENT_AFTER, compat, post};
+use dockless_peers::{Asked, GONE_AFTER, Peers, SILENT_AFTER, post};
 use dockless_pieces::{PREDECESSORS, Queue, Ticket, UNQUEUED_NODES_MAX};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
@@ -64,7 +64,7 @@ impl Queues {
             return None;
         }
         let near = self.near_members();
-        if near.len() < MEMBERS_MIN || near.iter().any(compat::lacks_tickets) {
+        if near.len() < MEMBERS_MIN {
             return None;
         }
         let patience = patience_among(near.len());
