@@ -280,7 +280,7 @@ impl Host {
         self.node.borrow().as_ref()?.ledger.clone().now_or_never()?.ok()?.view().ok()
     }
 
-    /// Changes the ledger of its running node, as an earlier release would have.
+    /// Changes the ledger of its running node directly.
     pub(crate) async fn submit(&self, command: Command) {
         let ledger = self.node.borrow().as_ref().unwrap().ledger.clone();
         ledger.await.unwrap().submit(command).await.unwrap().outcome.unwrap();

@@ -1,5 +1,5 @@
-//! Stands in for libp2p: one connection to every member, with pings. It has no NAT, no idle members, no provider records
-//! and no TLS between members; a handshake compares the secrets.
+//! Stands in for libp2p: one connection to every member, with pings. It has no NAT, no idle members and no TLS
+//! between members; a handshake compares the secrets.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -300,12 +300,7 @@ impl Links for SimulatedLinks {
     fn command(&self, command: Command) -> BoxFuture<'_, ()> {
         let node = self.node.clone();
         match command {
-            Command::Provide(_) | Command::Withdraw(_) | Command::Find(..) => {}
             Command::Disconnect(member) => node.connections().entry(member).or_default().1.notify_waiters(),
-            Command::Closest(_, found) => {
-                let members = node.table.members().into_iter();
-                drop(found.send(members.filter(|one| one.connected).map(|one| one.node).collect()));
-            }
             Command::Bootstrap(names) => {
                 for address in names.iter().flat_map(|name| name.parse()) {
                     node.spawn(node.clone().connect(address));

@@ -7,7 +7,6 @@ mod disks;
 mod exclusions;
 mod immutable;
 mod joins;
-mod leftovers;
 mod mirrors;
 mod names;
 mod reconnections;

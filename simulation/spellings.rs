@@ -38,33 +38,33 @@ const USERS: &[u8] = b"you:$2y$05$RrLK8L0CbxICgaGDVH/y8eKnM1/SD8.OlRyHv/jXn0ECr.
 const PUBLIC_AT_MEMBERS: &str = "['*/*', 'docker.io/library/*']";
 
 /// The repositories of docker.io.
-pub(crate) const PUBLIC: &str = "library/app";
-pub(crate) const PRIVATE: &str = "you/private";
+const PUBLIC: &str = "library/app";
+const PRIVATE: &str = "you/private";
 
 /// Longer than a member reuses an answer of the others.
 const PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Upstream {
+enum Upstream {
     None,
     Anonymous,
     WithLogin,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MemberSettings {
-    pub(crate) upstream: Upstream,
-    pub(crate) has_users: bool,
+struct MemberSettings {
+    upstream: Upstream,
+    has_users: bool,
 }
 
-pub(crate) struct MixedSwarm {
-    pub(crate) group: Group,
+struct MixedSwarm {
+    group: Group,
     settings: Vec<MemberSettings>,
     _hub: Host,
 }
 
 /// The image of a repository of docker.io.
-pub(crate) fn image_of(path: &str) -> Image {
+fn image_of(path: &str) -> Image {
     ImageBuilder::new(if path == PUBLIC { 1 } else { 2 }).build()
 }
 
@@ -88,11 +88,7 @@ pub(crate) fn run(seed: u64) -> Checked<Vec<String>> {
 }
 
 impl MixedSwarm {
-    pub(crate) async fn form(
-        simulation: &Simulation,
-        seed: u64,
-        settings: Vec<MemberSettings>,
-    ) -> Checked<Self> {
+    async fn form(simulation: &Simulation, seed: u64, settings: Vec<MemberSettings>) -> Checked<Self> {
         let group = Group::found(simulation, &Setup::plain(Kind::Swarm, settings.len(), 2), seed, "").await?;
         let hub = Host::new(&group.world, &group.wires, HUB, seed);
         hub.configuration.replace(format!("http.public_url = 'http://{}:{PORT}'\n", hub.name()));
@@ -124,7 +120,7 @@ impl MixedSwarm {
     }
 
     /// Waits until all members are connected. Replicas are no concern: a member with users takes none from an open one.
-    pub(crate) async fn meet(&self) -> Checked {
+    async fn meet(&self) -> Checked {
         let are_connected = async || {
             for host in self.group.members() {
                 let status = host.must("GET", "swarm", Value::Null).await?;
@@ -273,11 +269,11 @@ fn add_users(host: &Host, public: &str) {
     ));
 }
 
-pub(crate) async fn read(host: &Host, caller: &Caller, name: &str, part: &str) -> Response {
+async fn read(host: &Host, caller: &Caller, name: &str, part: &str) -> Response {
     host.send(caller, "GET", &format!("/v2/{name}/{part}"), &[("accept", "*/*")], Bytes::new()).await
 }
 
-pub(crate) async fn push_blobs(host: &Host, name: &str, image: &Image) -> Checked {
+async fn push_blobs(host: &Host, name: &str, image: &Image) -> Checked {
     for blob in image.blobs() {
         let target = format!("/v2/{name}/blobs/uploads/?digest={}", blob.digest);
         created(&host.send(&Caller::Owner, "POST", &target, &[], blob.bytes.clone()).await)?;
@@ -285,7 +281,7 @@ pub(crate) async fn push_blobs(host: &Host, name: &str, image: &Image) -> Checke
     Ok(())
 }
 
-pub(crate) async fn push(host: &Host, name: &str, reference: &str, image: &Image) -> Checked {
+async fn push(host: &Host, name: &str, reference: &str, image: &Image) -> Checked {
     push_blobs(host, name, image).await?;
     let (target, manifest) = (format!("/v2/{name}/manifests/{reference}"), &image.manifest);
     let headers = [("content-type", manifest.media_type.as_str())];

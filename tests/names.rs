@@ -1,6 +1,5 @@
 //! A name means one repository: every entrance, with every spelling, for every kind of repository.
 
-mod earlier;
 mod entrances;
 mod reserved;
 

@@ -1,7 +1,6 @@
 //! Members share accounts and settings: logins anywhere, revocations, name conflicts, and merges of separate accounts.
 
 use dockless_meta::{AccountChange, Command, Ledger as _, LocalLedger};
-use dockless_testkit::process::{binary, old_binary};
 use serde_json::json;
 
 use super::*;
@@ -343,31 +342,6 @@ async fn a_change_of_accounts_is_acknowledged_like_a_push() {
     a.add_user("alice");
     drop(b);
     a.run(&["user", "add", "bob"]).expect(1).assert_stderr("only 1 of the 2 nodes");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs the binary of c11e55f"]
-async fn a_member_of_c11e55f_keeps_its_accounts_until_it_is_upgraded_and_merged() {
-    let [a] = team(179).await;
-    let mut old = Machine { binary: old_binary(), ..machine(179, Some(a.port()), &[ACCOUNTS]) }.started();
-    let (alice, bob) = (a.add_user("alice"), old.add_user("bob"));
-    a.knows(1).await;
-    let (public, private) = (ImageBuilder::new(1).build(), ImageBuilder::new(2).build());
-    a.ok("public add alice/public");
-    old.ok("public add alice/public");
-    a.client().with_login("alice", &alice).push_image("alice/private", Some("1"), &private).await;
-    a.client().with_login("alice", &alice).push_image("alice/public", Some("1"), &public).await;
-    pull(&old.client(), "alice/public", "1", &public).await;
-    assert!(!old.stores(&private) && !old.admits("alice", &alice).await && !a.admits("bob", &bob).await);
-    assert!(a.ok("swarm merge --dry-run")["left_out"][0].as_str().unwrap().contains("earlier release"));
-
-    old.stop();
-    let mut upgraded = Machine { binary: binary(), ..old };
-    upgraded.start_again(&[ACCOUNTS]);
-    assert!(!upgraded.swarm().shares_accounts);
-    upgraded.knows(1).await;
-    upgraded.ok("swarm merge --yes");
-    until("the accounts arrive", async || a.admits("bob", &bob).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

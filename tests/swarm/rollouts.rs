@@ -2,8 +2,6 @@
 
 use std::sync::atomic::AtomicBool;
 
-use dockless_testkit::process::old_binary;
-
 use super::*;
 
 const ONE_COPY: [(&str, &str); 1] = [("DOCKLESS_SWARM_COPIES", "1")];
@@ -194,32 +192,6 @@ async fn the_upstream_sends_the_rest_of_a_layer_whose_only_holder_dies() {
     assert!(log.contains("resuming it from the next source"), "{log}");
     let from_upstream = counter(&client, "dockless_upstream_received_bytes_total").await;
     assert!((1 << 20..16 << 20).contains(&from_upstream), "{from_upstream} bytes are not the rest");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs the binary of c11e55f"]
-async fn a_member_of_c11e55f_sends_and_receives_layers_of_all_sizes() {
-    let [first, second] = swarm_of(94, &ONE_COPY).await;
-    let old = Machine { binary: old_binary(), ..machine(94, Some(first.port()), &ONE_COPY) }.started();
-    let members = [first, second, old];
-    meet(&members).await;
-    for (seed, writer) in (0..).step_by(10).zip(&members[1..]) {
-        let sizes = [1_000, 100_000, 1 << 20, 9 << 20];
-        let layers = (seed..).zip(sizes).map(|(seed, size)| dockless_testkit::Content::random(seed, size));
-        let (image, name) =
-            (ImageBuilder::new(seed).with_layers(layers.collect()).build(), format!("app{seed}"));
-        writer.client().push_image(&name, Some("v1"), &image).await;
-        let clients = members.each_ref().map(Machine::client);
-        join_all(clients.iter().map(|client| pull(client, &name, "v1", &image))).await;
-        for member in &members {
-            let log = member.process().stderr();
-            let large = image.layers[3].digest.as_str();
-            assert!(
-                !log.lines().any(|line| line.contains("sends the rest") && line.contains(large)),
-                "{log}"
-            );
-        }
-    }
 }
 
 /// The TCP connections to a port of the loopback address, also those that were closed within the last minute.

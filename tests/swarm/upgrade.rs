@@ -1,10 +1,9 @@
-//! Swarms with members and data of commit c11e55f.
+//! A member with data of commit c11e55f.
 //!
 //! `fixtures/swarm-c11e55f.tar.zst` has the data directory of a member of that commit. It had rotated its secret once,
 //! and was killed. `team/app:own` was pushed to it, `team/app:copied` to a second member, and `team/app:gone` was deleted.
 
 use dockless_oci::Digest;
-use dockless_testkit::process::{binary, old_binary};
 use serde_json::json;
 
 use super::*;
@@ -41,59 +40,6 @@ async fn a_member_of_c11e55f_keeps_its_secret_members_and_images() {
             let digest = blob["digest"].as_str().unwrap();
             let blob = client.get(&format!("/v2/team/app/blobs/{digest}")).send().await.expect(200);
             assert_eq!(Digest::sha256(&blob.body).as_str(), digest);
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs the binary of c11e55f"]
-async fn a_swarm_of_c11e55f_is_upgraded_member_by_member() {
-    let settings = [("DOCKLESS_SWARM_ACKNOWLEDGE", "3")];
-    let mut first = None;
-    let mut members = [(); 3].map(|()| {
-        let member = Machine { binary: old_binary(), ..machine(80, first, &settings) }.started();
-        first.get_or_insert(member.port());
-        member
-    });
-    let mut images = Vec::new();
-    for upgraded in 0..=3 {
-        if upgraded > 0 {
-            members.rotate_left(1);
-            members[2].stop();
-            members[2].binary = binary();
-            members[2].start_again(&settings);
-            members[2]
-                .wait_for("the members announce their protocols", |status| {
-                    let with =
-                        |protocol| status.members.iter().filter(|one| one.protocol == Some(protocol)).count();
-                    (with(1), with(dockless_transport::PROTOCOL)) == (3 - upgraded, upgraded - 1)
-                })
-                .await;
-        }
-        if upgraded == 1 {
-            members[2].run(&["swarm", "rotate"]).expect(0);
-        }
-        for member in &members {
-            member.wait_for("all have one secret", |_| member.secret() == members[2].secret()).await;
-            member.knows(2).await;
-        }
-        for (number, writer) in members.iter().enumerate() {
-            let (tag, image) = (format!("v{}", images.len()), ImageBuilder::new(images.len() as u64).build());
-            writer.client().push_image("app", Some(&tag), &image).await;
-            assert!(members.iter().all(|member| member.stores(&image)), "{tag}");
-            if number >= 3 - upgraded {
-                let path = format!("/v2/app/manifests/{}", image.manifest.digest);
-                writer.client().delete(&path).send().await.expect(202);
-                members[0].answers(&path, 404).await;
-                writer.client().push_image("app", Some(&tag), &image).await;
-            }
-            images.push((tag, image));
-        }
-        for member in &members {
-            for (tag, image) in &images {
-                pull(&member.client(), "app", tag, image).await;
-            }
-            member.has_enough_copies().await;
         }
     }
 }

@@ -44,7 +44,7 @@ pub fn replica_holders_lost_together(
         let present = members.iter().filter(|member| (member.met_ms..=member.seen_ms).contains(&at_ms));
         let present: Vec<Candidate<'_>> = present.map(|member| member.candidate).collect();
         // One replica holder is the writer, which may be any member. So only the other `copies - 1` holders are checked
-        // here. This first ranking ignores zones, as earlier releases do.
+        // here. This first ranking ignores zones, because a replica may have been placed before they were set.
         let without_zones = present.iter().map(|candidate| Candidate { zone: "", ..*candidate }).collect();
         if rank(key, None, without_zones).nodes.iter().take(copies - 1).all(is_in_group) {
             return true;

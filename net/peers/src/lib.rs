@@ -7,7 +7,6 @@
 //! wins. A *holder* is a member that has content of a repository, and a *writer* is one that changes its names.
 
 mod client;
-pub mod compat;
 mod expiring;
 mod generation;
 mod join_state;
@@ -29,7 +28,6 @@ pub use locator::holders::{ASKED_ALONE_FOR, Answers, MANY_MEMBERS, Search, asked
 pub use locator::lookup::{LOOKUP_ANSWER_MAX, LookupRequest};
 pub use locator::placement::{Members, Placement};
 pub use locator::positions::Positions;
-pub use locator::provider_records::announce_provider_records;
 pub use locator::{LocalReplicas, Locator, ReplicaRole};
 pub use message::{Request, Response};
 pub use peers::absentees::Absentees;

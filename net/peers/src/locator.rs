@@ -11,7 +11,6 @@ pub(crate) mod holders;
 pub(crate) mod lookup;
 pub(crate) mod placement;
 pub(crate) mod positions;
-pub(crate) mod provider_records;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -135,9 +135,7 @@ impl State {
         let former = FormerToken { token: token.to_string(), members, until_ms };
         replaced.insert(0, former);
         replaced.truncate(REPLACED_MAX);
-        self.save("replaced", &replaced).await?;
-        // Also save the latest entry by itself, because releases of protocol 1 read only the file `former`.
-        self.save("former", &replaced[0]).await
+        self.save("replaced", &replaced).await
     }
 
     /// All replaced secrets, the latest first. A damaged list is an error, because without the list an old secret could
@@ -154,6 +152,7 @@ impl State {
             })?,
             None => Vec::new(),
         };
+        // Data of protocol 1 has only the file `former`, with the latest entry.
         if let Some(latest) = self.load::<Option<FormerToken>>("former").await
             && replaced.iter().all(|known| known.token != latest.token)
         {

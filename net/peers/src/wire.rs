@@ -40,7 +40,7 @@ pub struct Changes {
     pub now_ms: u64,
     /// The latest change of each name.
     pub changes: Vec<Change>,
-    /// A later request can pass this value as `since`, to get only newer changes. Earlier releases have none.
+    /// A later request can pass this value as `since`, to get only newer changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<u64>,
     /// The value of `after` for the next page.
@@ -55,7 +55,7 @@ pub struct Changes {
     /// The number of storage members that the responding node reaches.
     #[serde(default)]
     pub connected: usize,
-    /// The answer to the parameter `lookup`. Earlier releases have none.
+    /// The answer to the parameter `lookup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<LookupAnswer>,
 }
@@ -78,7 +78,7 @@ pub struct LookupAnswer {
     /// The member that last announced a change of the first requested name.
     pub announced_by: Option<String>,
     /// The member that last announced a change of the tag to the responding member, and when, in milliseconds
-    /// since 1970. Earlier releases send none.
+    /// since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub announcement: Option<(Hint, u64)>,
     /// For a change, whether leases may be running. Otherwise, whether the responding member grants a lease.
@@ -100,9 +100,8 @@ pub struct NodeStatus {
     pub(crate) has_engines: bool,
     /// Whether it is short of space.
     pub is_crowded: bool,
-    /// A hash of the settings of the registry in its configuration. Earlier releases send none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rules: Option<u64>,
+    /// A hash of the settings of the registry in its configuration.
+    pub rules: u64,
 }
 
 /// How to reach a member.
@@ -154,7 +153,7 @@ pub struct Change {
     /// Whether the node that made the change has access control.
     pub(crate) accounts: bool,
     pub(crate) signature: String,
-    /// Extra information about an immutable tag. The sender adds it, and it is not signed. Earlier releases have none.
+    /// Extra information about an immutable tag. The sender adds it, and it is not signed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) immutable: Option<Attestation>,
     /// See [`NameChange::last_target`].
@@ -216,7 +215,7 @@ pub struct Names {
     /// Where the next page begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// Only in a list of repositories, and not from earlier releases.
+    /// Only in a list of repositories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub surroundings: Option<Surroundings>,
 }
@@ -268,7 +267,6 @@ pub struct Receipt {
     /// Why something could not be stored.
     pub problem: Option<String>,
     /// Whether nothing was stored, because the repository is spread and the offer names no parts.
-    #[serde(default)]
     pub is_spread: bool,
 }
 
@@ -307,21 +305,19 @@ pub struct HeartbeatReply {
     pub is_clone: bool,
     /// When members left, by id; empty if both nodes have the same checksum of departures.
     pub departed: BTreeMap<String, u64>,
-    /// Some of the members that are away, by id. Earlier releases send none.
+    /// Some of the members that are away, by id. 0.4.0 sends none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub absentees: BTreeMap<String, Absentee>,
     /// What the responding node says about itself.
-    #[serde(default, rename = "standing")]
+    #[serde(rename = "standing")]
     pub status: NodeStatus,
     /// Whether both nodes share the accounts and settings, and their checksums differ.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rows_differ: bool,
-    /// Identifies the responding node's process. Earlier releases do not send it.
-    #[serde(default)]
-    pub instance: Option<u64>,
-    /// The responding node's clock, in milliseconds since 1970. Earlier releases do not send it.
-    #[serde(default)]
-    pub now_ms: Option<u64>,
+    /// Identifies the responding node's process.
+    pub instance: u64,
+    /// The responding node's clock, in milliseconds since 1970.
+    pub now_ms: u64,
 }
 
 /// What a member tells of another that is away.
@@ -370,7 +366,7 @@ pub struct Rotation {
     pub token: String,
     /// The members that may still get the new token with the old secret.
     pub members: Vec<String>,
-    /// What the receiver needs to pass the rotation on. Earlier releases have none.
+    /// What the receiver needs to pass the rotation on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gossip: Option<Gossip>,
 }

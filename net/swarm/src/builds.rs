@@ -148,7 +148,7 @@ impl Builds {
         Ok(members)
     }
 
-    /// Asks a member, or this node. `None` if it does not answer, or runs an earlier release.
+    /// Asks a member, or this node. `None` if it does not answer, or does not share the repository.
     fn ask(
         self: &Arc<Self>,
         member: &Member,

@@ -21,7 +21,6 @@ use dockless_meta::{Member as Identity, NodeId};
 use dockless_peers::{
     Absentees, Clocks, DanglingTags, Departures, ExpiringStream, Guest, ListGaps, Liveness, Locator,
     MemberClient, NodeStatuses, Peers, Received, Redials, Role, Sent, Settings, Sharing, Stamps, State,
-    announce_provider_records,
 };
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::{Counter, Gauge};
@@ -39,7 +38,6 @@ use crate::error::SwarmError;
 use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
 use crate::jobs::JobOffers;
 use crate::joining::Joining;
-use crate::leftovers::Leftovers;
 use crate::majority::{Majority, OpenAttempts};
 use crate::names::NameResolver;
 use crate::replication::state::ReplicaState;
@@ -86,8 +84,6 @@ pub(crate) struct Running {
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
     pub(crate) majority: Arc<Majority>,
-    /// Removes the copies that release 0.3.0 left under short names, such as `you/app` for `docker.io/you/app`.
-    pub(crate) leftovers: Arc<Leftovers>,
     pub(crate) replication: Arc<Replication>,
     pub(crate) pieces: Arc<Pieces>,
     pub(crate) downloader: Arc<Downloader>,
@@ -403,12 +399,10 @@ impl Connection {
         let replicas = ReplicaState::load(&self.state).await;
         let locator = Locator::new(peers.clone(), replicas.clone());
         let names = NameResolver::new(peers.clone(), locator.clone());
-        let leftovers = Leftovers::new(peers.clone(), locator.clone(), names.clone());
         let replication = Replication::start(ReplicationParts {
             peers: peers.clone(),
             locator: locator.clone(),
             names: names.clone(),
-            leftovers: leftovers.clone(),
             state: replicas,
             files: self.state.clone(),
             is_pure_cache,
@@ -417,15 +411,13 @@ impl Connection {
         .await;
         let pieces = Pieces::new(peers.clone(), locator.clone(), self.state.pieces());
         self.runtime.budget.register(Arc::<Pieces>::downgrade(&pieces));
-        let downloader =
-            Downloader::new(peers.clone(), locator.clone(), names.clone(), leftovers.clone(), pieces.clone());
+        let downloader = Downloader::new(peers.clone(), locator.clone(), names.clone(), pieces.clone());
         peers.spawn("review of exchanges", pieces.clone().keep_reviewing());
         peers.spawn("claims", locator.clone().keep_claims());
         peers.spawn("directory", locator.clone().keep_directory());
         peers.spawn("missed changes", names.clone().keep_names_current());
         peers.spawn("old deletions", tombstones::keep_removing(peers.clone()));
         let majority = Majority::new(peers.clone(), self.attempts.clone());
-        peers.spawn("provider records", announce_provider_records(peers.clone()));
         let heartbeats = Arc::new(Heartbeats::new(peers.clone(), self.accounts.clone()));
         let safety = Arc::new(Safety {
             peers: peers.clone(),
@@ -440,7 +432,6 @@ impl Connection {
             peers.spawn("count of replicas", safety.clone().keep_counting());
             peers.spawn("timestamps in the future", peers.clone().keep_correcting_stamps());
             peers.spawn("brought repositories", names.clone().compare_brought());
-            peers.spawn("copies under short names", leftovers.clone().keep_dropping());
             peers.spawn("votes of ended attempts", majority.clone().keep_releasing());
         }
         let jobs = JobOffers::start(peers.clone());
@@ -455,7 +446,6 @@ impl Connection {
             locator,
             names,
             majority,
-            leftovers,
             replication,
             pieces,
             downloader,

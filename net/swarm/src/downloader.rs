@@ -25,7 +25,6 @@ use self::holder::Suspects;
 use self::progress::DirectDownloads;
 use self::ranges::PartHolders;
 use self::whole_image::WholeImages;
-use crate::leftovers::Leftovers;
 use crate::names::NameResolver;
 
 /// The downloads of this node from other members.
@@ -34,8 +33,6 @@ pub(crate) struct Downloader {
     locator: Arc<Locator>,
     /// Looks up tags and digests on other members.
     names: Arc<NameResolver>,
-    /// Recognises the copies that release 0.3.0 wrongly stored under short repository names.
-    leftovers: Arc<Leftovers>,
     /// The downloads in which many members exchange pieces of a blob.
     pieces: Arc<Pieces>,
     /// The members that may have sent wrong bytes.
@@ -53,7 +50,6 @@ impl Downloader {
         peers: Arc<Peers>,
         locator: Arc<Locator>,
         names: Arc<NameResolver>,
-        leftovers: Arc<Leftovers>,
         pieces: Arc<Pieces>,
     ) -> Arc<Self> {
         let (suspects, part_holders, delta_trees, whole_images, direct) = Default::default();
@@ -61,7 +57,6 @@ impl Downloader {
             peers,
             locator,
             names,
-            leftovers,
             pieces,
             suspects,
             part_holders,

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use dockless_accounts::SharedAccounts;
 use dockless_meta::NodeId;
 use dockless_peers::wire::{Heartbeat, HeartbeatReply};
-use dockless_peers::{PeerError, Peers, compat, post, request};
+use dockless_peers::{PeerError, Peers, post, request};
 use dockless_runtime::Lru;
 use dockless_runtime::UnixTime;
 use dockless_transport::Member;
@@ -108,7 +108,7 @@ impl Heartbeats {
             let request = post("/peer/v1/departures", &departed);
             async move { self.peers.client.ask(&node, request, HEARTBEAT_EVERY).await }
         };
-        // Members that do not answer, or run an earlier release, learn of the departures from a heartbeat.
+        // Members that do not answer learn of the departures from a heartbeat.
         join_all(members.iter().map(tell)).await;
     }
 
@@ -136,14 +136,14 @@ impl Heartbeats {
             absentees: self.peers.absentees_to_tell(witness.sequence),
             status,
             rows_differ: differ == Some(true),
-            instance: Some(self.peers.discovery.instance()),
-            now_ms: Some(self.peers.runtime.clock.unix_ms()),
+            instance: self.peers.discovery.instance(),
+            now_ms: self.peers.runtime.clock.unix_ms(),
         }
     }
 
     fn heartbeat_receivers(&self) -> Vec<Member> {
         let mut members = self.peers.discovery.members();
-        members.retain(|member| member.connected && compat::takes_heartbeats(member));
+        members.retain(|member| member.connected && member.has_description());
         members
     }
 
@@ -158,10 +158,8 @@ impl Heartbeats {
             chosen.push(members[turn].node);
         }
         let silent = self.peers.statuses.silent();
-        let is_uncertain = |member: &&Member| {
-            silent.contains(&member.node)
-                || (compat::has_directories(member) && !self.peers.statuses.of(member).is_registered)
-        };
+        let is_uncertain =
+            |member: &&Member| silent.contains(&member.node) || !self.peers.statuses.of(member).is_registered;
         let mut uncertain: Vec<NodeId> =
             members.iter().filter(is_uncertain).map(|member| member.node).collect();
         let start = (round * UNCERTAIN_MAX).checked_rem(uncertain.len()).unwrap_or(0);
@@ -189,15 +187,11 @@ impl Heartbeats {
     /// with whether its accounts and settings match this node's (if both share them).
     pub(crate) async fn call(&self, nodes: BTreeSet<NodeId>) -> BTreeMap<NodeId, bool> {
         let call = |member: Member| async move {
-            if member.protocol > 0 && !compat::takes_heartbeats(&member) {
-                // The member's release knows no heartbeats. Count it as answering, with accounts that do not match.
-                return Some((member.node, false));
-            }
             let reply = self.send(&member, true).await?;
             // Do not count a member that has restarted: it may have another disk, and the connection may not show the
             // restart yet.
             let known = self.peers.member(&member.node).instance;
-            if reply.instance.is_some_and(|instance| instance != known) {
+            if reply.instance != known {
                 self.peers
                     .spawn("check a description", renew_if_stale(self.peers.clone(), member.node, known));
                 return None;
@@ -244,9 +238,7 @@ impl Heartbeats {
         self.echoes.insert(member.instance, reply.sequence);
         statuses.note(member, reply.status);
         self.peers.merge_absentees(&reply.absentees);
-        if let Some(now_ms) = reply.now_ms {
-            self.peers.note_clock(node, UnixTime::from_ms(now_ms));
-        }
+        self.peers.note_clock(node, UnixTime::from_ms(reply.now_ms));
         if member.shares_accounts {
             self.accounts.note_comparison(node, reply.rows_differ);
         }

@@ -126,7 +126,7 @@ impl JobOffers {
         };
         match &answer {
             Ok(Some((_, body))) => self.note_offers(member.node, body),
-            // Record no offers: the member runs an earlier release, or one of the two nodes does not trust the other.
+            // Record no offers: one of the two nodes does not trust the other.
             Ok(None) => self.note_offers(member.node, b"{}"),
             Err(error) => {
                 tracing::debug!(node = ?member.node, %error, "exchanging offers of jobs failed; retrying")
@@ -158,8 +158,7 @@ impl JobOffers {
         readable: Option<RepositoryName>,
         request: &Request,
     ) -> Response {
-        // The protocol version is 0 until the member has described itself.
-        let Some(member) = member.filter(|member| member.protocol > 0) else {
+        let Some(member) = member.filter(|member| member.has_description()) else {
             return Response::refusal(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "this node does not know the member yet",

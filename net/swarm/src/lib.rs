@@ -19,7 +19,6 @@
 //! | `safety` | whether everything is replicated, and whether a new member has its share of the replicas |
 //! | `downloader`, `builds` | content from other members, and the newest image for a tag in their container engines |
 //! | `replication` | replicas on other members and on this node |
-//! | `leftovers` | copies that release 0.3.0 wrongly stored under short repository names |
 //! | `majority`, `tombstones` | the votes for new immutable tags, and when the records of deletions may go |
 //! | `names` | current tags and manifests, and whether content is absent |
 //! | `heartbeats`, `rotation` | which members are alive, and which swarm secret is valid |
@@ -33,11 +32,9 @@ pub mod fuzz;
 mod heartbeats;
 mod jobs;
 mod joining;
-mod leftovers;
 mod majority;
 mod merge;
 mod names;
-mod protocol1;
 mod replication;
 mod reports;
 mod rotation;

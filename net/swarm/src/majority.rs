@@ -177,7 +177,7 @@ impl Majority {
             };
             let response = match response {
                 Ok(Some(response)) => response,
-                // The member runs an earlier release, or does not share the repository with this node.
+                // The member runs 0.4.0, or does not share the repository with this node.
                 Ok(None) => {
                     granted.insert(voter);
                     continue;
@@ -384,7 +384,7 @@ impl Majority {
         }
         // Whether the change is accepted may depend on what the member says about itself.
         let mut member = self.peers.member(sender);
-        if member.protocol == 0 {
+        if !member.has_description() {
             let Some(described) = self.peers.discovery.reach(sender).await else { return Ok(false) };
             member = described;
         }

@@ -256,7 +256,6 @@ async fn survey(exchange: &Exchange) -> Survey {
             Ok(Standpoint::Refuses) => {
                 "it keeps its private data from members: run `dockless swarm merge` there".into()
             }
-            Err(PeerError::Status(StatusCode::NOT_FOUND)) => "it runs an earlier release: upgrade it".into(),
             Err(error) => format!("{error}: run `dockless swarm merge` again when it answers"),
         };
         survey.left_out.push(format!("{}: {why}", label(&member)));

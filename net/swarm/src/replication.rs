@@ -46,7 +46,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::tracker::{Confirmation, Replica};
-use crate::leftovers::Leftovers;
 use crate::names::NameResolver;
 
 pub(crate) use self::census::UnderReplicated;
@@ -81,7 +80,6 @@ pub(crate) struct Replication {
     peers: Arc<Peers>,
     locator: Arc<Locator>,
     names: Arc<NameResolver>,
-    leftovers: Arc<Leftovers>,
     state: Arc<ReplicaState>,
     expiries: Mutex<Expiries>,
     /// The repositories for which a background task is retrying to fetch missing layers.
@@ -100,7 +98,6 @@ pub(crate) struct ReplicationParts {
     pub(crate) peers: Arc<Peers>,
     pub(crate) locator: Arc<Locator>,
     pub(crate) names: Arc<NameResolver>,
-    pub(crate) leftovers: Arc<Leftovers>,
     /// The state that `locator` reads.
     pub(crate) state: Arc<ReplicaState>,
     pub(crate) files: State,
@@ -111,8 +108,7 @@ pub(crate) struct ReplicationParts {
 impl Replication {
     /// Loads the saved state, and starts the background tasks.
     pub(crate) async fn start(parts: ReplicationParts) -> Arc<Self> {
-        let ReplicationParts { peers, locator, names, leftovers, state, files, is_pure_cache, offered } =
-            parts;
+        let ReplicationParts { peers, locator, names, state, files, is_pure_cache, offered } = parts;
         let expiries = Mutex::new(files.load("expiries").await);
         let state_changed = Notify::new();
         let replication = Arc::new(Self {
@@ -120,7 +116,6 @@ impl Replication {
             peers,
             locator,
             names,
-            leftovers,
             state,
             expiries,
             files,
@@ -240,13 +235,6 @@ impl Replication {
             None => name.to_string(),
         });
         (pending().count(), example)
-    }
-
-    /// The time since another member last sent an offer; zero while an offer is being stored.
-    pub(crate) fn without_offers_for(&self) -> Duration {
-        let is_receiving = self.state.jobs.lock().values().any(|job| job.finished_at.is_none());
-        let since = self.peers.runtime.clock.monotonic().saturating_sub(*self.state.offered_at.lock());
-        if is_receiving { Duration::ZERO } else { since }
     }
 
     pub(crate) fn repository_count(&self) -> usize {
@@ -432,7 +420,7 @@ impl Replication {
         let mut next_check = now + CONFIRMED_EVERY;
         for (member, parts) in wanted.iter().filter_map(|(node, parts)| Some((members.get(node)?, *parts))) {
             let replica = tracked.replicas.entry(member.node).or_default();
-            let is_introduced = member.connected && member.protocol > 0;
+            let is_introduced = member.connected && member.has_description();
             let takes_requests = member.idle || is_introduced;
             if takes_requests && !replica.is_active {
                 let confirmation = replica

@@ -62,6 +62,7 @@ enum Obstacle {
         .0.node.to_string()
     )]
     Absent(Box<Member>),
+    /// 0.4.0 does not know these requests.
     #[error("the member {0} runs an earlier release; upgrade it")]
     Outdated(String),
     #[error("the member {0} did not confirm them, because {1}")]

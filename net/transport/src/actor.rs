@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_overlay::Position;
@@ -22,13 +22,13 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::{Boxed, ListenerId};
 use libp2p::core::{ConnectedPoint, Endpoint};
-use libp2p::kad::{self, GetProvidersOk, QueryId, QueryResult};
+use libp2p::kad::{self, store::MemoryStore};
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{self, ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
 use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, dcutr, identify, mdns, ping, relay};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tracing::field;
 
 use self::links::Reaching;
@@ -38,15 +38,11 @@ use crate::http_streams::HttpStreams;
 use crate::identity::{node_of, peer_of, position_of_node};
 use crate::links::Command;
 use crate::member::Member;
-use crate::records::{NAMED_MAX, Records};
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::transport::{ip_address, multiaddr, socket_address};
 
-pub(crate) const KADEMLIA: StreamProtocol = StreamProtocol::new("/dockless/kad/1");
-
-/// The maximum number of members that a lookup queues for its caller. This is enough for forty full answers.
-pub(crate) const FOUND_MAX: usize = 40 * NAMED_MAX;
+const KADEMLIA: StreamProtocol = StreamProtocol::new("/dockless/kad/1");
 
 /// The number of concurrent queries of a lookup, on disjoint paths. If 20 % of the members are malicious, eight paths
 /// succeed in 99 of 100 cases among ten thousand nodes (Baumgart and Mies, S/Kademlia).
@@ -60,11 +56,8 @@ const REFRESH_EVERY: Duration = Duration::from_secs(3600);
 /// resolves to all members.
 const NAMED_DIALS_MAX: usize = 16;
 
-/// The maximum size of a message: a response with 84 members, each of which may have ten relayed addresses.
+/// The maximum size of a message: a response has 20 members, each of which may have many relayed addresses.
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
-
-/// The lifetime of provider records. Twice the time between announcements.
-const RECORD_HOLDS: Duration = Duration::from_secs(24 * 3600);
 
 /// The interval between pings on each connection.
 const PING_EVERY: Duration = Duration::from_secs(15);
@@ -78,8 +71,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(4);
 
 /// The interval of the periodic work, such as dialling lost members.
 const TICK: Duration = Duration::from_secs(2);
-/// The number of ticks between two removals of expired records.
-const TICKS_PER_SWEEP: u32 = 30;
 
 /// The minimum time between two attempts to reach a lost member.
 const RETRY_MIN: Duration = Duration::from_secs(2);
@@ -114,7 +105,7 @@ const RELAY_UNUSED: Duration = Duration::from_secs(10);
 /// The libp2p protocols of a node.
 #[derive(NetworkBehaviour)]
 pub(crate) struct Behaviour {
-    kademlia: kad::Behaviour<Records>,
+    kademlia: kad::Behaviour<MemoryStore>,
     identify: identify::Behaviour,
     ping: ping::Behaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
@@ -123,8 +114,8 @@ pub(crate) struct Behaviour {
     stream: libp2p_stream::Behaviour,
     http: HttpStreams,
     relay: relay::Behaviour,
-    relay_client: Toggle<relay::client::Behaviour>,
-    hole_punching: Toggle<dcutr::Behaviour>,
+    relay_client: relay::client::Behaviour,
+    hole_punching: dcutr::Behaviour,
 }
 
 impl Behaviour {
@@ -137,7 +128,7 @@ impl Behaviour {
 pub(crate) fn behaviour(
     settings: &Settings,
     agent: String,
-    relay_client: Option<relay::client::Behaviour>,
+    relay_client: relay::client::Behaviour,
     http: HttpStreams,
 ) -> io::Result<Behaviour> {
     let own_peer = peer_of(&settings.key.id());
@@ -150,12 +141,12 @@ pub(crate) fn behaviour(
         .set_substreams_timeout(ANSWER_MAX)
         .set_periodic_bootstrap_interval(Some(REFRESH_EVERY))
         .set_kbucket_inserts(kad::BucketInserts::Manual)
-        .set_provider_record_ttl(Some(RECORD_HOLDS))
-        // Disable libp2p's republishing, because each node announces its own records again, spread over time.
+        // The table only finds members, so it stores and publishes no records.
+        .set_record_filtering(kad::StoreInserts::FilterBoth)
         .set_provider_publication_interval(None)
         .set_replication_interval(None)
         .set_publication_interval(None);
-    let mut kademlia = kad::Behaviour::with_config(own_peer, Records::new(own_peer), config);
+    let mut kademlia = kad::Behaviour::with_config(own_peer, MemoryStore::new(own_peer), config);
     kademlia.set_mode(Some(if settings.is_cache { kad::Mode::Client } else { kad::Mode::Server }));
     let public = settings.key.libp2p().public();
     let identify = identify::Config::new("/dockless/1".to_owned(), public)
@@ -186,8 +177,8 @@ pub(crate) fn behaviour(
         stream: libp2p_stream::Behaviour::new(),
         http,
         relay: relay::Behaviour::new(own_peer, relay),
-        hole_punching: relay_client.is_some().then(|| dcutr::Behaviour::new(own_peer)).into(),
-        relay_client: relay_client.into(),
+        hole_punching: dcutr::Behaviour::new(own_peer),
+        relay_client,
     })
 }
 
@@ -212,13 +203,6 @@ impl Retry {
     }
 }
 
-/// A running lookup.
-struct Find {
-    found: mpsc::Sender<NodeId>,
-    /// The members that the lookup has found so far.
-    named: HashSet<NodeId>,
-}
-
 /// A connection to a member.
 struct Link {
     id: ConnectionId,
@@ -234,8 +218,6 @@ pub(crate) struct Actor {
     settings: Settings,
     swarm: Swarm<Behaviour>,
     shared: Arc<Shared>,
-    finds: HashMap<QueryId, Find>,
-    closest: HashMap<QueryId, oneshot::Sender<Vec<NodeId>>>,
     retries: BTreeMap<NodeId, Retry>,
     bootstrap: Retry,
     /// The schedule for searching for more members.
@@ -304,8 +286,6 @@ impl Actor {
             runtime,
             settings,
             shared,
-            finds: HashMap::new(),
-            closest: HashMap::new(),
             retries: BTreeMap::new(),
             ticks: 0,
         }
@@ -365,18 +345,7 @@ impl Actor {
     }
 
     fn execute(&mut self, request: Command) {
-        let kademlia = &mut self.swarm.behaviour_mut().kademlia;
         match request {
-            Command::Provide(key) => {
-                if let Err(error) = kademlia.start_providing(key.into()) {
-                    tracing::warn!(%error, "cannot announce all content of this node to the swarm");
-                }
-            }
-            Command::Withdraw(key) => kademlia.stop_providing(&key.into()),
-            Command::Find(key, found) => {
-                let find = Find { found, named: HashSet::new() };
-                self.finds.insert(kademlia.get_providers(key.into()), find);
-            }
             // An error means that the connection has ended already.
             Command::Disconnect(node) => drop(self.swarm.disconnect_peer_id(peer_of(&node))),
             Command::Bootstrap(names) => {
@@ -385,9 +354,6 @@ impl Actor {
                 self.bootstrap = Retry::at_once();
             }
             Command::Reach(contact, done) => self.reach(&contact, done),
-            Command::Closest(key, found) => {
-                self.closest.insert(kademlia.get_closest_peers(key), found);
-            }
         }
     }
 
@@ -470,18 +436,6 @@ impl Actor {
                         self.dial_neighbour(&peer);
                     }
                 }
-            }
-            SwarmEvent::Behaviour(BehaviourEvent::Kademlia(kad::Event::OutboundQueryProgressed {
-                id,
-                result,
-                stats,
-                step,
-            })) => {
-                if step.last && self.finds.contains_key(&id) {
-                    self.settings.lookups.ended.inc();
-                    self.settings.lookups.requests.inc_by(stats.num_requests().into());
-                }
-                self.on_query_result(id, result, step.last);
             }
             SwarmEvent::OutgoingConnectionError { error: DialError::LocalPeerId { address }, .. } => {
                 if let Some(address) = socket_address(&address) {
@@ -656,53 +610,11 @@ impl Actor {
             })
     }
 
-    fn on_query_result(&mut self, id: QueryId, result: QueryResult, is_last: bool) {
-        match result {
-            QueryResult::GetProviders(Ok(GetProvidersOk::FoundProviders { providers, .. })) => {
-                if let Some(find) = self.finds.get_mut(&id) {
-                    // Limit the nodes per answer, because a malicious member may invent any number of them.
-                    for node in providers.iter().filter_map(node_of).take(NAMED_MAX + 1) {
-                        if find.named.insert(node) {
-                            // An error means that the caller has enough results.
-                            let _ = find.found.try_send(node);
-                        }
-                    }
-                    if find.found.is_closed()
-                        && let Some(mut query) = self.swarm.behaviour_mut().kademlia.query_mut(&id)
-                    {
-                        query.finish();
-                    }
-                }
-            }
-            QueryResult::GetClosestPeers(result) => {
-                let peers = match result {
-                    Ok(found) => found.peers,
-                    Err(kad::GetClosestPeersError::Timeout { peers, .. }) => peers,
-                };
-                if let Some(found) = self.closest.remove(&id) {
-                    // An error means that the caller has stopped waiting.
-                    let _ = found.send(peers.iter().filter_map(|peer| node_of(&peer.peer_id)).collect());
-                }
-            }
-            _ => {}
-        }
-        if is_last {
-            self.finds.remove(&id);
-        }
-    }
-
     /// The periodic work of the node.
     async fn tick(&mut self) {
         let now = self.runtime.clock.monotonic();
         self.ticks += 1;
         self.announce_addresses();
-        if self.ticks.is_multiple_of(TICKS_PER_SWEEP) {
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "the library uses this clock for the lifetime of records"
-            )]
-            self.swarm.behaviour_mut().kademlia.store_mut().sweep(Instant::now());
-        }
 
         // Dial lost members, neighbours on the LAN and the bootstrap names, each when its retry is due.
         let lost: Vec<(NodeId, Vec<SocketAddr>)> = {
@@ -754,8 +666,7 @@ impl Actor {
 
     /// Asks members whether they can connect to this node, unless it already has enough relays.
     fn ask_to_be_dialled(&mut self, now: Duration) {
-        let can_use_relays = self.swarm.behaviour().relay_client.is_enabled();
-        if !can_use_relays || self.relays.len() >= RELAYS || !self.dialled_back.is_empty() {
+        if self.relays.len() >= RELAYS || !self.dialled_back.is_empty() {
             return;
         }
         let is_settled = |link: &Link| link.dialled.is_some() && link.since + SETTLED <= now;

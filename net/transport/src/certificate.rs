@@ -25,11 +25,7 @@ const DOMAIN: &str = "dockless.internal";
 /// The names of the protocols on the port (ALPN).
 pub(crate) const DISCOVERY_PROTOCOL: &[u8] = b"dockless-discovery/1";
 pub(crate) const HTTP_PROTOCOL: &[u8] = b"http/1.1";
-/// For asking a member whether the secret was replaced.
-const SUCCESSOR_PROTOCOL: &[u8] = b"dockless-successor/1";
-
-/// Like `SUCCESSOR_PROTOCOL`, but the response has a [`SecretNote`](crate::SecretNote), and a node may ask about its
-/// current secret as well as about a replaced one.
+/// For asking a member whether a secret was replaced. The response has a [`SecretNote`](crate::SecretNote).
 pub(crate) const NOTE_PROTOCOL: &[u8] = b"dockless-successor/2";
 
 /// The bytes that precede an Ed25519 key in a PKCS #8 document (RFC 8410, section 7).
@@ -99,7 +95,7 @@ impl Certificates {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain(), key())?;
         let mut former_server = server.clone();
-        former_server.alpn_protocols = vec![NOTE_PROTOCOL.to_vec(), SUCCESSOR_PROTOCOL.to_vec()];
+        former_server.alpn_protocols = vec![NOTE_PROTOCOL.to_vec()];
         server.alpn_protocols =
             vec![DISCOVERY_PROTOCOL.to_vec(), HTTP_PROTOCOL.to_vec(), NOTE_PROTOCOL.to_vec()];
         let client = |protocol: &[u8]| -> Result<_, rustls::Error> {
@@ -112,14 +108,12 @@ impl Certificates {
         };
         let discovery = client(DISCOVERY_PROTOCOL)?;
         let http = client(HTTP_PROTOCOL)?;
-        let mut successor = (*client(SUCCESSOR_PROTOCOL)?).clone();
-        successor.alpn_protocols.insert(0, NOTE_PROTOCOL.to_vec());
         Ok(Self {
             server: Arc::new(server),
             former_server: Arc::new(former_server),
             discovery,
             http,
-            successor: Arc::new(successor),
+            successor: client(NOTE_PROTOCOL)?,
             name: ServerName::try_from(name)?,
         })
     }
@@ -158,8 +152,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn protocol_names_are_those_of_older_releases() {
-        let names = [DISCOVERY_PROTOCOL, HTTP_PROTOCOL, SUCCESSOR_PROTOCOL].join(&b' ');
-        assert_eq!(names, b"dockless-discovery/1 http/1.1 dockless-successor/1");
+    fn protocol_names_are_those_of_the_previous_release() {
+        let names = [DISCOVERY_PROTOCOL, HTTP_PROTOCOL, NOTE_PROTOCOL].join(&b' ');
+        assert_eq!(names, b"dockless-discovery/1 http/1.1 dockless-successor/2");
     }
 }

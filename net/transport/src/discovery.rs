@@ -13,14 +13,10 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_runtime::{Lru, Runtime, timeout};
-use libp2p::core::muxing::StreamMuxerBox;
-use libp2p::core::transport::Boxed;
 use libp2p::kad::KBucketKey;
-use libp2p::{Multiaddr, PeerId, relay};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::actor;
 use crate::bootstrap::Unreached;
 use crate::congestion::CongestionControl;
 use crate::error::StartError;
@@ -32,7 +28,7 @@ use crate::secret::{Former, Secret, SecretReport};
 use crate::settings::Settings;
 use crate::shared::{Shared, millis};
 use crate::stream::{IncomingStream, PeerStream};
-use crate::transport::{self, Incoming, Secure, multiaddr};
+use crate::transport::{self, Incoming};
 
 /// The capacity of the cache of introduced members, which this node knows only from other members' answers. It holds
 /// the results of about fifty lookups.
@@ -89,24 +85,10 @@ impl Discovery {
             let free = TcpListener::bind(address).map(drop);
             free.map_err(|error| StartError::Listen { address: *address, error })?;
         }
-        let listen: Vec<Multiaddr> = settings.listen.iter().map(|address| multiaddr(*address)).collect();
-        let (circuits, relay) = relay::client::new(peer_of(&settings.key.id()));
-        let transport = |secure| transport::over_tcp(secure, circuits);
-        // Boxed, because the future is very large.
-        Box::pin(Self::start_over(runtime, settings, listen, Some(relay), transport)).await
-    }
-
-    /// Like [`Discovery::start`], with any transport.
-    pub(crate) async fn start_over(
-        runtime: &Runtime,
-        settings: Settings,
-        listen: Vec<Multiaddr>,
-        relay: Option<relay::client::Behaviour>,
-        transport: impl FnOnce(Secure) -> Boxed<(PeerId, StreamMuxerBox)>,
-    ) -> Result<(Self, Incoming), StartError> {
         let (http, guests, incoming) = transport::incoming();
         let (table, build_handle) = Self::prepare(runtime, &settings, http, guests);
-        let links = Libp2pLinks::start(runtime, settings, table, listen, relay, transport).await?;
+        // Boxed, because the future is very large.
+        let links = Box::pin(Libp2pLinks::start(runtime, settings, table)).await?;
         Ok((build_handle(Arc::new(links)), incoming))
     }
 
@@ -305,32 +287,6 @@ impl Discovery {
         self.links.command(Command::Bootstrap(names)).await;
     }
 
-    /// Announces that this node provides the content with a Kademlia key. The announcement is valid for 24 hours.
-    pub async fn provide(&self, key: &[u8]) {
-        self.links.command(Command::Provide(key.to_vec())).await;
-    }
-
-    /// Stops announcing a key. Existing records expire.
-    pub async fn withdraw(&self, key: &[u8]) {
-        self.links.command(Command::Withdraw(key.to_vec())).await;
-    }
-
-    /// The members that provide a Kademlia key, as they are found. The caller can stop early: each member that does not
-    /// answer can delay the end by several seconds.
-    pub async fn find(&self, key: &[u8]) -> mpsc::Receiver<NodeId> {
-        let (sender, receiver) = mpsc::channel(actor::FOUND_MAX);
-        self.links.command(Command::Find(key.to_vec(), sender)).await;
-        receiver
-    }
-
-    /// The members (including this node) whose ids are closest to a key, found by a lookup in the swarm.
-    pub async fn closest(&self, key: &[u8], count: usize) -> Vec<NodeId> {
-        let (sender, receiver) = oneshot::channel();
-        self.links.command(Command::Closest(key.to_vec(), sender)).await;
-        let found = receiver.await.unwrap_or_default();
-        self.closest_of(key, found.into_iter().chain([self.own]), count)
-    }
-
     /// The `count` entries of `nodes` whose ids are closest to a key, closest first.
     #[must_use]
     pub fn closest_of(&self, key: &[u8], nodes: impl Iterator<Item = NodeId>, count: usize) -> Vec<NodeId> {
@@ -384,9 +340,8 @@ impl Discovery {
                 Ok((node, text))
                     if !text.is_empty() && former.is_none_or(|former| former.members.contains(&node)) =>
                 {
-                    // The first line is the member's note, and the second is its new token. Earlier releases send only
-                    // the token.
-                    let (note, successor) = text.split_once('\n').unwrap_or(("", &text));
+                    // The first line is the member's note, and the second is its new token.
+                    let (note, successor) = text.split_once('\n')?;
                     let note = note.to_owned();
                     let successor = successor.to_owned();
                     return Some(SecretReport { node, is_about_current: former.is_none(), note, successor });

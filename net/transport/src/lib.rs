@@ -1,7 +1,7 @@
-//! Finds the nodes of a swarm, their addresses, and the nodes that have a given piece of content.
+//! Finds the nodes of a swarm and their addresses.
 //!
 //! A [`Discovery`] keeps connections to a bounded number of members, and finds more members through these connections,
-//! mDNS and host names. The swarm's Kademlia table stores which members provide the content for each key. All
+//! mDNS and host names. The swarm's Kademlia table introduces new nodes, and finds the addresses of members. All
 //! connections use mutual TLS with certificates that are derived from the swarm's [`Secret`], so that only members can
 //! connect. HTTP between nodes uses the same port and certificates: [`Discovery::connect`] and [`Incoming`]. Answers of
 //! other nodes are only hints, which the caller must verify.
@@ -24,12 +24,9 @@ pub mod links;
 mod member;
 mod parting;
 mod protocol;
-mod records;
 mod secret;
 mod settings;
 mod shared;
-#[cfg(test)]
-mod simulation;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -42,7 +39,7 @@ pub use discovery::Discovery;
 pub use error::StartError;
 pub use guest::{GuestStream, GuestToken, Issuer, Permit};
 pub use identity::{NodeKey, position_of, position_of_node, verify};
-pub use member::{Contact, DIRECTORIES, LITERAL_NAMES, Member, PARTS, PROTOCOL};
+pub use member::{Contact, Member};
 pub use protocol::{Incompatible, PREVIOUS_RELEASE, Protocol};
 pub use secret::{Former, SECRET_BYTES, Secret, SecretNote, SecretReport};
 pub use settings::{LookupCounters, Settings};

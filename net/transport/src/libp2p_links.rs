@@ -9,9 +9,7 @@ use std::sync::Arc;
 use dockless_meta::NodeId;
 use dockless_runtime::{BoxFuture, Clock, Runtime, ShutdownTrigger, shutdown};
 use futures_util::future::select;
-use libp2p::core::muxing::StreamMuxerBox;
-use libp2p::core::transport::Boxed;
-use libp2p::{Multiaddr, PeerId, relay};
+use libp2p::relay;
 use tokio::sync::mpsc;
 
 use crate::actor::{self, Actor};
@@ -28,7 +26,7 @@ use crate::secret::{Former, Secret};
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::stream::PeerStream;
-use crate::transport::Secure;
+use crate::transport::{Secure, multiaddr, over_tcp};
 
 /// The capacity of the command queue of the actor, the task that runs libp2p.
 const COMMANDS_MAX: usize = 1_024;
@@ -49,9 +47,6 @@ impl Libp2pLinks {
         runtime: &Runtime,
         settings: Settings,
         table: MemberTable,
-        listen: Vec<Multiaddr>,
-        relay: Option<relay::client::Behaviour>,
-        transport: impl FnOnce(Secure) -> Boxed<(PeerId, StreamMuxerBox)>,
     ) -> Result<Self, StartError> {
         let MemberTable { description, incoming: http, guests, shared, clock } = table;
         let start_error = |error: &dyn std::fmt::Display| StartError::Other(error.to_string());
@@ -74,13 +69,16 @@ impl Libp2pLinks {
             shared: shared.clone(),
         };
         let http = HttpStreams { http, clock: clock.clone(), shared: shared.clone() };
+        let listen = settings.listen.iter().map(|address| multiaddr(*address)).collect();
+        let (circuits, relay) = relay::client::new(peer_of(&settings.key.id()));
         let behaviour =
             actor::behaviour(&settings, description, relay, http).map_err(|error| start_error(&error))?;
         let streams = behaviour.streams();
         let dial_back_requests = streams.clone().accept(DIAL_BACK).map_err(|error| start_error(&error))?;
         let parting_requests = streams.clone().accept(PARTING).map_err(|error| start_error(&error))?;
         let (commands, requests) = mpsc::channel(COMMANDS_MAX);
-        let actor = Actor::new(runtime.clone(), settings, behaviour, transport(secure), shared.clone());
+        let actor =
+            Actor::new(runtime.clone(), settings, behaviour, over_tcp(secure, circuits), shared.clone());
         let actor = Box::pin(actor.listen(listen)).await.map_err(|error| start_error(&error))?;
         let (stop, stopping) = shutdown();
         let running = Box::pin(actor.run(requests));

@@ -49,14 +49,6 @@ pub trait Links: Send + Sync {
 /// Work for [`Links`].
 #[derive(Debug)]
 pub enum Command {
-    /// Announce that this node provides the content with this Kademlia key.
-    Provide(Vec<u8>),
-    /// Stop announcing a key.
-    Withdraw(Vec<u8>),
-    /// Look up the members that announce a key, and send them to the channel.
-    Find(Vec<u8>, mpsc::Sender<NodeId>),
-    /// Look up the members that are closest to a key, and send them to the channel.
-    Closest(Vec<u8>, oneshot::Sender<Vec<NodeId>>),
     /// End the connection to a member, because the connection has stopped working.
     Disconnect(NodeId),
     /// Look for members at these names or addresses too.

@@ -10,6 +10,7 @@ use dockless_meta::NodeId;
 use dockless_overlay::Position;
 
 use crate::identity::position_of_node;
+use crate::protocol::Protocol;
 
 /// The maximum number of addresses of a member: both IP versions on several interfaces, and its public ones.
 const ADDRESSES_MAX: usize = 8;
@@ -19,20 +20,6 @@ const NAME_CHARS_MAX: usize = 64;
 
 /// The maximum length of a description. libp2p drops Identify messages above 4 KiB, addresses and key included.
 const AGENT_BYTES_MAX: usize = 2 << 10;
-
-/// The newest version of the protocol between members that this node speaks. Replica offers and heartbeats need version
-/// 2; the constants below name the later versions.
-pub const PROTOCOL: u32 = LITERAL_NAMES;
-
-/// The protocol version from which members keep directories (lists of the nodes that have a repository), and close
-/// unused connections by agreement.
-pub const DIRECTORIES: u32 = 3;
-
-/// The protocol version from which members keep parts of large repositories.
-pub const PARTS: u32 = 4;
-
-/// The protocol version from which members are known not to expand short repository names in each other's requests.
-pub const LITERAL_NAMES: u32 = 5;
 
 /// How to connect to a member, as far as this node or another member knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +49,7 @@ pub struct Member {
     pub is_cache: bool,
     /// The zone that it reports; empty without one.
     pub zone: String,
-    /// The names of the registries that it reports to mirror. Earlier releases report none.
+    /// The names of the registries that it reports to mirror.
     pub upstreams: Vec<String>,
     /// Its addresses; the one that worked last comes first.
     pub addresses: Vec<SocketAddr>,
@@ -83,7 +70,7 @@ pub struct Member {
     pub session_ms: u64,
     /// A random number that it chooses at each start; 0 if unknown.
     pub instance: u64,
-    /// The [`PROTOCOL`] that it announced; 0 until it has described itself.
+    /// The number of the [`Protocol`] that it announced; 0 until it has described itself.
     pub protocol: u32,
     /// Whether it has described itself on the current connection.
     pub(crate) is_described: bool,
@@ -148,6 +135,12 @@ impl Member {
         self.connected && self.is_described
     }
 
+    /// Whether it has described itself since it was last lost, or since this node started.
+    #[must_use]
+    pub fn has_description(&self) -> bool {
+        self.protocol > 0
+    }
+
     /// How to connect to it.
     #[must_use]
     pub fn contact(&self) -> Contact {
@@ -202,7 +195,7 @@ impl Member {
     /// Records what the member says about itself. Returns whether it is new, has restarted or has moved.
     pub(crate) fn on_description(&mut self, agent: &str, addresses: &[SocketAddr], now_ms: u64) -> bool {
         let instance_before = self.instance;
-        let was_unknown = self.protocol == 0;
+        let was_unknown = !self.has_description();
         self.describe(agent);
         // The member restarted before its old connection timed out, or while it was idle.
         if instance_before != 0 && instance_before != self.instance {
@@ -256,9 +249,8 @@ pub(crate) fn agent(name: &str, accounts: bool, zone: &str, is_cache: bool, inst
     let zone = if zone.is_empty() { String::new() } else { format!(" zone={zone}") };
     let accounts = if accounts { "yes" } else { "no" };
     let role = if is_cache { " role=cache" } else { "" };
-    format!(
-        "dockless/{version} name={name} accounts={accounts}{zone}{role} protocol={PROTOCOL} instance={instance}"
-    )
+    let protocol = format!("protocol={}", Protocol::OWN.number);
+    format!("dockless/{version} name={name} accounts={accounts}{zone}{role} {protocol} instance={instance}")
 }
 
 /// Adds the registries that this node mirrors to its description, as many as fit.
@@ -280,12 +272,12 @@ mod tests {
         let mut member = Member::new(NodeId([1; 32]));
         member.describe(&agent("host-1.lan", true, "rack-7", true, 9));
         assert!(member.is_cache);
-        assert_eq!((member.protocol, member.instance), (PROTOCOL, 9));
+        assert_eq!((member.protocol, member.instance), (Protocol::OWN.number, 9));
         let described = (member.name.as_str(), member.accounts, member.zone.as_str());
         assert_eq!(described, ("host-1.lan", true, "rack-7"));
         member.describe("x name=\u{1b}[31mred accounts=maybe =");
         assert_eq!((member.name.as_str(), member.accounts), ("31mred", false));
-        assert_eq!(member.protocol, 1, "earlier releases announce no version");
+        assert_eq!(member.protocol, 1);
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub const SECRET_BYTES: usize = 32;
 /// The HKDF salt. It separates the keys derived here from keys that other uses of the same secret might derive.
 const SALT: &[u8] = b"dockless swarm v1";
 
-/// What an excluded machine gets in place of the new token. Earlier releases ignore it.
+/// What an excluded machine gets in place of the new token.
 const EXCLUDED: &str = "excluded";
 
 /// The secret that all members of a swarm share. Everybody who has it can join.
@@ -99,7 +99,7 @@ pub struct SecretReport {
     pub node: NodeId,
     /// Whether the question was about the current secret of this node, and not about a former one.
     pub is_about_current: bool,
-    /// Its [`SecretNote`]; empty from earlier releases.
+    /// Its [`SecretNote`]; empty for an excluded machine.
     pub note: String,
     /// The member's current token; empty if the member still uses the secret in question.
     pub successor: String,

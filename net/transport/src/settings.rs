@@ -45,11 +45,11 @@ pub struct Settings {
     pub zone: String,
     /// The names of the registries that this node mirrors.
     pub upstreams: Vec<String>,
-    /// Counters of lookups for providers.
+    /// Counters of lookups.
     pub lookups: LookupCounters,
 }
 
-/// Metrics of Kademlia lookups for providers: the members that have some content.
+/// Metrics of lookups of names and holders.
 #[derive(Debug, Clone, Default)]
 pub struct LookupCounters {
     /// Lookups that ended.

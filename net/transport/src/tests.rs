@@ -79,34 +79,6 @@ async fn nodes_that_know_one_address_find_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn providers_of_a_key_are_found() {
-    let first = settings(1, 7, &[]);
-    let second = settings(2, 7, &first.listen);
-    let third = settings(3, 7, &first.listen);
-    let a = start(&first).await.0;
-    let b = start(&second).await.0;
-    let c = start(&third).await.0;
-    for node in [&a, &b, &c] {
-        wait_for(node, "all are connected", |node| connected(node) == 2).await;
-    }
-    b.provide(b"key").await;
-    let clock = Runtime::real().clock;
-    let found = timeout(&*clock, LIMIT, async {
-        loop {
-            if let Some(node) = c.find(b"key").await.recv().await {
-                return node;
-            }
-        }
-    });
-    assert_eq!(found.await.unwrap(), b.id());
-    let mut closest = a.closest(b"key", 3).await;
-    closest.sort_unstable();
-    let mut all = vec![a.id(), b.id(), c.id()];
-    all.sort_unstable();
-    assert_eq!(closest, all);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_members_can_use_http_on_the_port() {
     let first = settings(1, 7, &[]);
     let (a, mut incoming) = start(&first).await;

@@ -184,14 +184,7 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let node = node_behind(stream.get_ref().1.peer_certificates());
-    let text = match former {
-        // An earlier release expects only the new token.
-        Some(former) if stream.get_ref().1.alpn_protocol() != Some(NOTE_PROTOCOL) => {
-            node.filter(|node| former.members.contains(node)).map(|_| former.successor.clone())
-        }
-        _ => node.and_then(|node| note.response(&node, former)),
-    };
-    if let Some(text) = text {
+    if let Some(text) = node.and_then(|node| note.response(&node, former)) {
         let send = async {
             stream.write_all(text.as_bytes()).await?;
             stream.shutdown().await

@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 
 use super::Locator;
 use super::lookup::LookupRequest;
-use crate::compat;
 use crate::sessions::Sessions;
 use crate::wire::position;
 
@@ -349,7 +348,7 @@ impl Locator {
     fn forget_silence(&self) {
         for node in self.peers.statuses.silent() {
             let member = self.peers.member(&node);
-            if !member.connected || !compat::takes_heartbeats(&member) {
+            if !member.connected || !member.has_description() {
                 self.peers.statuses.note_heard(&node);
             }
         }

@@ -18,7 +18,6 @@ use dockless_transport::Member;
 
 use super::Locator;
 use crate::client::post;
-use crate::compat;
 use crate::message::Request;
 use crate::wire::{HandedClaim, Hint, LookupAnswer, position};
 
@@ -31,10 +30,9 @@ const HANDED_AT_ONCE: usize = 1_000;
 /// The time limit for one handover request.
 const HANDED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether a member may keep a directory. An idle member is assumed to keep one, because after a restart this node does
-/// not know that member's protocol version.
+/// Whether a member may keep a directory. An idle member need not have described itself since this node started.
 pub(super) fn keeps_directory(member: &Member) -> bool {
-    member.is_reachable() && !member.is_cache && (compat::has_directories(member) || member.idle)
+    member.is_reachable() && !member.is_cache && (member.has_description() || member.idle)
 }
 
 /// A checksum of the members closest to `key`. Two nodes compare it to see whether they agree on these members.

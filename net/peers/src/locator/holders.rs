@@ -23,7 +23,6 @@ use futures_util::stream::FuturesUnordered;
 
 use super::Locator;
 use super::lookup::LookupRequest;
-use crate::locator::provider_records;
 use crate::wire::{NodeStatus, position};
 
 /// How long the holders that a lookup has found are used, before a new lookup is needed.
@@ -287,11 +286,6 @@ impl Locator {
         found.is_some_and(|found| found.holders.get(node) == Some(&Claim::Engine))
     }
 
-    /// Whether the last lookup has found that a member has something of a repository.
-    pub fn is_holder(&self, node: &NodeId, repository: &RepositoryName) -> bool {
-        self.located_within(repository, KNOWN_FOR).is_some_and(|found| found.holders.contains_key(node))
-    }
-
     /// Whether a member may offer a repository from an engine, as far as that is known without a request. With
     /// `or_copies`, any holder counts.
     pub fn may_be_in_engine(&self, repository: &RepositoryName, or_copies: bool) -> bool {
@@ -368,14 +362,7 @@ impl Locator {
     /// The members that may have content, according to a current lookup.
     async fn listed_holders(&self, repository: &RepositoryName, weakest_claim: Option<Claim>) -> Vec<Member> {
         let found = self.locate(repository).await;
-        let mut members = self.holders_in(repository, &found, weakest_claim).await;
-        // Too many members are missing from the directory to ask them all, so search Kademlia provider records.
-        if self.unregistered(|_| false).len() > ASKED_MAX {
-            let mut providers = provider_records::find(&self.peers, repository).await;
-            providers.retain(|node| members.iter().all(|member| member.node != *node));
-            members.extend(providers.iter().map(|node| self.peers.member(node)));
-        }
-        members
+        self.holders_in(repository, &found, weakest_claim).await
     }
 
     /// The holders whose claim is at least `weakest_claim`, and the members whose content the directory cannot know.
@@ -429,7 +416,7 @@ impl Locator {
 
     /// The connected members whose content the directory may not list, and those for which `is_also_wanted` is true.
     ///
-    /// A member reports when it has registered all its claims. Members of earlier releases never do.
+    /// A member reports when it has registered all its claims.
     pub(super) fn unregistered(
         &self,
         is_also_wanted: impl Fn(NodeStatus) -> bool,

@@ -27,7 +27,6 @@ use super::directory::checksum;
 use super::positions::Positions;
 use crate::client::PeerError;
 use crate::ledger;
-use crate::locator::provider_records;
 use crate::peers::{Asked, ChangesQuery, GONE_AFTER, MemberChanges, NOTICED_WITHIN};
 use crate::wire::{Hint, LookupAnswer, position};
 
@@ -284,9 +283,6 @@ impl Locator {
         if subject.reads_names() {
             // Also ask members whose names the directory may not list.
             let unregistered = self.unregistered(|_| false);
-            if unregistered.len() > ASKED_MAX {
-                lookup.include(provider_records::find(&self.peers, repository).await.into_iter());
-            }
             lookup.include(closest(key, unregistered.into_iter(), ASKED_MAX).into_iter());
             lookup.include(self.replicas.senders(repository).into_iter());
         }
@@ -352,7 +348,7 @@ impl Locator {
             is_plausible.then_some(latest)
         });
         let Some(entry) = answer.entry.take() else {
-            // No directory entry: the member runs an earlier release, or does not share the repository.
+            // No directory entry: the member does not share the repository.
             let listing = Listing { writers: std::mem::take(&mut answer.writers), ..Listing::default() };
             return Reply { listing, change, ..Reply::default() };
         };

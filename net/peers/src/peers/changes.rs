@@ -13,7 +13,6 @@ use crate::client::PeerError;
 use crate::wire::{Change, Changes, LookupAnswer};
 
 /// The number of names in one response: about 170 kB, which a link of 0.5 Mbit/s carries within the time of a lookup.
-/// Earlier releases send ten times as many.
 const PAGE: usize = 500;
 
 /// What a member is asked about a repository.
@@ -73,8 +72,7 @@ impl Peers {
         limit: Duration,
     ) -> Result<MemberChanges, PeerError> {
         if self.sharing.excludes(member, repository) {
-            let has_described_itself = member.protocol > 0;
-            if has_described_itself {
+            if member.has_description() {
                 return Ok(MemberChanges::default());
             }
             // The member has not described itself yet, so connect first. It may turn out to share this node's accounts,

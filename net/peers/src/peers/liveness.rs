@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 
 use super::Peers;
 use crate::client::{PeerError, request};
-use crate::compat;
 
 /// A member whose probe is unanswered for this long is silent, and others are preferred to it.
 pub const SILENT_AFTER: Duration = Duration::from_secs(2);
@@ -32,7 +31,7 @@ pub const DOWN_AFTER: Duration = Duration::from_secs(20);
 /// instead, because a second probe would only queue up behind the first.
 pub(super) const PROBE_MAX: Duration = Duration::from_secs(5);
 
-/// The path of a probe. Members of all releases answer it with 404.
+/// The path of a probe. Members answer it with 404.
 pub(super) const PROBE_PATH: &str = "/peer/v1/probe";
 
 /// How often a waiting request checks whether its member is silent.
@@ -207,7 +206,7 @@ impl Peers {
         let member = self.member(node);
         self.spawn("probe a member", async move {
             let request = request(Method::HEAD, PROBE_PATH, Bytes::new());
-            let answer = if member.connected && compat::has_directories(&member) {
+            let answer = if member.connected && member.has_description() {
                 client.ask_over_libp2p(&member.node, request, DOWN_AFTER).await
             } else {
                 client.ask(&member.node, request, PROBE_MAX).await

@@ -30,8 +30,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// The maximum number of checks during which a correction waits for another member.
 ///
-/// Without a limit, two members could wait for each other: this release lets the older version move first, and release
-/// 0.3.0 the newer one.
+/// Without a limit, a member that cannot correct its own copy would hold up this node for ever.
 const WAITS_MAX: u32 = 10;
 
 /// The number of names in one request, which keeps its query below 3 kB.

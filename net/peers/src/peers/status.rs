@@ -50,8 +50,7 @@ impl NodeStatuses {
         Self { others: Lru::new(REMEMBERED_MAX), silent: Mutex::default(), own: Mutex::default(), rules }
     }
 
-    /// What a member has said in its current session. Returns the default status if it has reported none, as members of
-    /// earlier releases never do.
+    /// What a member has said in its current session. Returns the default status if it has reported none.
     pub fn of(&self, member: &Member) -> NodeStatus {
         self.given(member).unwrap_or_default()
     }
@@ -138,7 +137,7 @@ impl Peers {
             is_registered: has_joined && own.registered_ms.is_some_and(|at_ms| at_ms > returned_ms),
             has_engines: !self.engines.is_empty(),
             is_crowded: own.is_crowded,
-            rules: Some(self.statuses.rules.load(Ordering::Relaxed)),
+            rules: self.statuses.rules.load(Ordering::Relaxed),
         }
     }
 }

@@ -12,9 +12,7 @@ use dockless_fetch::Attempts;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_peers::wire::EXCHANGED_BYTES_MIN;
-use dockless_peers::{
-    Answers, GONE_AFTER, MANY_MEMBERS, PeerError, asked_alone_for, compat, ledger, request,
-};
+use dockless_peers::{Answers, GONE_AFTER, MANY_MEMBERS, PeerError, asked_alone_for, ledger, request};
 use dockless_registry::SourceError;
 use dockless_runtime::timeout;
 use dockless_transport::Member;
@@ -321,7 +319,7 @@ impl Downloader {
             request(Method::HEAD, &(self.blob_path(member, repository, digest) + linked), Bytes::new());
         // In a rollout, each member asks all others about many layers at once, and cancels most requests. Use the
         // existing libp2p connection, because a new connection for each request would fill the network with handshakes.
-        let over_libp2p = if member.connected && compat::has_directories(member) {
+        let over_libp2p = if member.connected && member.has_description() {
             Some(self.peers.client.ask_over_libp2p(&member.node, request.clone(), limit).await)
         } else {
             None
@@ -369,8 +367,7 @@ impl Downloader {
         self.peers.connected().iter().any(|member| self.suspects.weight(digest, &member.node) > 0)
     }
 
-    pub(super) fn blob_path(&self, member: &Member, repository: &RepositoryName, digest: &Digest) -> String {
-        let path = format!("/peer/v1/blobs/{digest}?repository={repository}");
-        self.leftovers.literal_path(member, repository, &path)
+    pub(super) fn blob_path(&self, _: &Member, repository: &RepositoryName, digest: &Digest) -> String {
+        format!("/peer/v1/blobs/{digest}?repository={repository}")
     }
 }

@@ -48,7 +48,6 @@ impl Downloader {
         // say that they do not exist.
         let has_engine_failed = AtomicBool::new(false);
         let ask = async |member: &Member| {
-            let path = self.leftovers.literal_path(member, repository, &path);
             let asking = self.peers.client.get(&member.node, &path, MANIFEST_MAX);
             let answer = self.ask(member, repository, asking).await;
             if answer.is_err() && self.locator.offers_from_engine(&member.node, repository) {
@@ -65,11 +64,6 @@ impl Downloader {
                     "{} sent a manifest that does not match {reference}",
                     label(member)
                 )));
-            }
-            // Ignore a leftover: a copy that release 0.3.0 wrongly stored under a short repository name.
-            let is_leftover = Box::pin(self.leftovers.is_leftover(member, repository, &actual)).await;
-            if is_leftover.map_err(|error| SourceError::Unavailable(error.to_string()))? {
-                return Ok(None);
             }
             self.locator.has_manifest(member.node, repository);
             Ok(Some(Manifest { digest: actual, media_type, bytes }))

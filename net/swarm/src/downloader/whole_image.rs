@@ -47,7 +47,7 @@ impl Default for WholeImages {
 }
 
 impl Downloader {
-    /// Whether a member confirms that it can send every blob of `manifest`. Members of release 0.3.0 never do.
+    /// Whether a member confirms that it can send every blob of `manifest`.
     pub(super) async fn has_whole_image(
         &self,
         member: &Member,

@@ -11,11 +11,10 @@ use std::time::Duration;
 use dockless_accounts::Exchange;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_peers::{PeerError, label};
+use dockless_peers::label;
 use dockless_registry::access::merge::{OwnState, Table};
 use dockless_rest::settings::{Effect, EffectKind};
 use dockless_runtime::async_trait;
-use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use super::Merges;
@@ -160,12 +159,8 @@ impl Merges {
         if serde_json::to_vec(&question).is_ok_and(|body| body.len() > QUESTION_BYTES_MAX) {
             return Err("too many accounts or repositories differ".to_owned());
         }
-        exchange.ask(node, "/peer/v1/accounts/effects", &question, ANSWERED_WITHIN).await.map_err(|error| {
-            match error {
-                PeerError::Status(StatusCode::NOT_FOUND) => "the member runs an earlier release".to_owned(),
-                error => format!("asking the member failed: {error}"),
-            }
-        })
+        let answer = exchange.ask(node, "/peer/v1/accounts/effects", &question, ANSWERED_WITHIN).await;
+        answer.map_err(|error| format!("asking the member failed: {error}"))
     }
 
     /// Answers a question about this node's side. Returns `None` if the node is stopping.

@@ -73,7 +73,7 @@ impl NameResolver {
             sending.push(async move {
                 match self.peers.client.ask(&member.node, request.clone(), LOOKUP_ANSWER_MAX).await {
                     Ok(None) => {
-                        // The member runs an earlier release without this endpoint. Send it a `changing` notice
+                        // The member has not stored the tombstones. Send it a `changing` notice
                         // instead, which makes it ask for the changes. If the notice fails, the member learns of the
                         // deletions later.
                         let query = ChangesQuery { names: Some(names), since: None, parameters: "&changing" };

@@ -27,8 +27,6 @@ impl NameResolver {
         repository: &RepositoryName,
         kind: ReferenceKind,
     ) -> Result<Vec<Digest>, NamesError> {
-        // Earlier releases list only the manifests that need replicas, and no blobs. Their garbage collection removes
-        // the rest.
         let path = match kind {
             ReferenceKind::Manifest => format!("/peer/v1/manifests?repository={repository}&all"),
             ReferenceKind::Blob => format!("/peer/v1/linked?repository={repository}"),

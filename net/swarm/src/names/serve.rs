@@ -12,11 +12,10 @@ use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::{Leasing, Query};
 use dockless_peers::ledger::{self, CHANGED_MAX, latest_changes};
 use dockless_peers::wire::{Changes, Hint, PAGE_MAX, position};
-use dockless_peers::{Request, Response, compat};
+use dockless_peers::{Request, Response};
 use dockless_registry::{Error, Registry};
 
 use super::NameResolver;
-use crate::protocol1;
 
 impl NameResolver {
     /// Handles `GET /peer/v1/changes`. The response has only the names for which `is_wanted` is true.
@@ -97,10 +96,6 @@ impl NameResolver {
             (known.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), None)
         };
         changes.retain(|change| is_wanted(&change.name));
-        if !compat::takes_offers(&asker) {
-            // A member of protocol 1 also needs the changes of the manifests that the tags point to.
-            protocol1::add_targets(&view, repository, &mut changes)?;
-        }
 
         // Tell the member why the answer may be incomplete: other members are changing the repository, or the members
         // that store it are away.

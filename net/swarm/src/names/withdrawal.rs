@@ -81,7 +81,7 @@ impl Drop for OwnAnnouncement {
         let receivers = std::mem::take(&mut self.receivers);
         let client = self.resolver.peers.client.clone();
         self.resolver.peers.spawn("withdraw an announcement", async move {
-            // A member that misses this, or runs release 0.3.0, keeps the announcement. That is the cautious side.
+            // A member that misses this keeps the announcement. That is the cautious side.
             join_all(receivers.iter().map(|node| client.ask(node, request.clone(), TOLD_WITHIN))).await;
         });
     }

@@ -15,7 +15,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::spread::Parts;
 use dockless_peers::ledger::{CHANGED_MAX, blobs_in, blobs_of, latest_changes};
 use dockless_peers::wire::{Offer, OfferedManifest, Receipt};
-use dockless_peers::{ChangesQuery, LocalReplicas as _, PeerError, compat, post};
+use dockless_peers::{ChangesQuery, LocalReplicas as _, PeerError, post};
 use dockless_transport::Member;
 use http::{Request, StatusCode};
 use http_body_util::Full;
@@ -24,7 +24,6 @@ use super::summary::Differences;
 use super::tracker::Confirmation;
 use super::{CONFIRMED_EVERY, COPIED_WITHIN, RETRY_MIN, Replication};
 use crate::error::ReplicationError;
-use crate::protocol1;
 
 /// The time limit for a response. A member that is still copying says so after five seconds.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(15);
@@ -57,9 +56,6 @@ impl Replication {
         let member = &reached.ok_or(PeerError::NotConnected)?;
         if member.is_cache || !self.peers.sharing.may_read(Some(member), repository) {
             return Err(ReplicationError::NotEligible);
-        }
-        if parts.is_some() && !compat::stores_parts(member) {
-            return Err(ReplicationError::PartsUnsupported);
         }
         let now = self.peers.runtime.clock.monotonic();
         // Use the earlier confirmation only if it is recent, covers the parts, and is from the member's current
@@ -118,10 +114,6 @@ impl Replication {
         }
         let is_due = |name: &Reference| differences.contains(name) || changed_meanwhile.contains(name);
         drop(view);
-        if !compat::takes_offers(member) {
-            let request = protocol1::copy_request(repository);
-            self.poll(member, repository, request, protocol1::COPY_ANSWER_MAX).await?;
-        }
         // Offer the manifests before the names, so that a tag does not move to an image that is lost if this node fails
         // now.
         if let Some((manifests, changes)) = changed {
@@ -144,9 +136,6 @@ impl Replication {
             if after.is_none() {
                 break;
             }
-        }
-        if !compat::takes_offers(member) {
-            return Ok(confirmation);
         }
 
         // Then offer the names that are due.
@@ -284,10 +273,6 @@ impl Replication {
         changes: &[NameChange],
         parts: Option<Parts>,
     ) -> Result<(), ReplicationError> {
-        // Older members fetch the names themselves.
-        if !compat::takes_offers(member) {
-            return Ok(());
-        }
         for changes in changes.chunks(BATCH) {
             let receipt = self.send_offer(member, repository, changes, &[], parts).await?;
             // The member's garbage collection may have removed a manifest before the tag arrived.
@@ -321,9 +306,6 @@ impl Replication {
         manifests: &[OfferedManifest],
         parts: Option<Parts>,
     ) -> Result<Receipt, ReplicationError> {
-        if !compat::takes_offers(member) {
-            return protocol1::inspect(&self.peers, member, repository, manifests).await;
-        }
         self.offered.inc_by((changes.len() + manifests.len()) as u64);
         let offer = Offer {
             repository: repository.clone(),
@@ -333,7 +315,7 @@ impl Replication {
             released: released_by(&self.peers.registry.stored().view()?, changes)?,
             parts,
         };
-        let body = self.poll(member, repository, post("/peer/v1/replicas", &offer), ANSWER_MAX).await?;
+        let body = self.poll(member, repository, post("/peer/v1/replicas", &offer)).await?;
         let receipt: Receipt = serde_json::from_slice(&body).map_err(PeerError::Json)?;
         if receipt.is_spread {
             self.note_spread(repository);
@@ -348,12 +330,11 @@ impl Replication {
         member: &Member,
         repository: &RepositoryName,
         request: Request<Full<Bytes>>,
-        limit: Duration,
     ) -> Result<Bytes, PeerError> {
         let clock = &self.peers.runtime.clock;
         let until = clock.monotonic() + COPIED_WITHIN;
         while clock.monotonic() < until {
-            let response = self.peers.client.delegate(&member.node, request.clone(), limit).await?;
+            let response = self.peers.client.delegate(&member.node, request.clone(), ANSWER_MAX).await?;
             let (head, body) = response.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?;
             if head.status() == StatusCode::OK {
                 return Ok(body);

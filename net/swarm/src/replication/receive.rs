@@ -11,29 +11,26 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_meta::{NodeId, is_object_tag};
-use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
 use dockless_peers::ledger::blobs_in;
-use dockless_peers::wire::{CopyRequest, Offer, OfferedManifest, Receipt};
-use dockless_peers::{LocalReplicas as _, Response, compat};
+use dockless_peers::wire::{Offer, OfferedManifest, Receipt};
+use dockless_peers::{LocalReplicas as _, Response};
 use dockless_registry::{Error, Manifest, RequestContext};
 use dockless_runtime::UnixTime;
 use dockless_runtime::{BoxFuture, timeout};
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
-use serde_json::json;
 use tokio::sync::watch;
 
 use super::offer::ANSWER_MAX;
 use super::state::{Job, JobKey};
 use super::{COPIED_WITHIN, Replication};
 use crate::error::ReplicationError;
-use crate::protocol1;
 
 /// How long a request waits for its job. The result of a finished job is kept equally long for the sender's next
 /// request.
-pub(super) const WAIT: Duration = Duration::from_secs(5);
+const WAIT: Duration = Duration::from_secs(5);
 
 /// The maximum number of offers in progress. Further senders are told to ask again.
 const JOBS_MAX: usize = 128;
@@ -51,28 +48,7 @@ impl Replication {
         let repository = offer.repository.clone();
         let parts = offer.parts;
         let store = async move { Ok(Response::json(&replication.store(sender, offer).await?)) };
-        self.run_job(JobKey::new(sender, body), repository, parts, WAIT, Box::pin(store)).await
-    }
-
-    /// Handles `POST /peer/v1/copies`, which members of protocol 1 send instead of an offer.
-    pub(crate) async fn on_copy_request(self: &Arc<Self>, sender: NodeId, body: &[u8]) -> Response {
-        let Ok(CopyRequest { repository }) = serde_json::from_slice(body) else {
-            return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid copy request");
-        };
-        // If a copy from this sender is running, make the sender ask again. That copy may lack the change that this
-        // request is about.
-        if self.state.senders(&repository).contains(&sender) {
-            return Response::Json(StatusCode::ACCEPTED, b"{}".to_vec());
-        }
-        let key = JobKey::new(sender, body);
-        self.state.jobs.lock().remove(&key);
-        let replication = self.clone();
-        let name = repository.clone();
-        let copy = async move {
-            protocol1::copy_from(&replication.peers, &replication.peers.member(&sender), &name).await?;
-            Ok(Response::json(&json!({ "copied": true })))
-        };
-        self.run_job(key, repository, None, protocol1::COPY_WAIT, Box::pin(copy)).await
+        self.run_job(JobKey::new(sender, body), repository, parts, Box::pin(store)).await
     }
 
     /// Starts a job, or waits for the one that the same request has started before.
@@ -81,7 +57,6 @@ impl Replication {
         key: JobKey,
         repository: RepositoryName,
         parts: Option<Parts>,
-        wait: Duration,
         copy: BoxFuture<'static, Result<Response, ReplicationError>>,
     ) -> Response {
         let refusal = || {
@@ -101,7 +76,6 @@ impl Replication {
             return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
         }
         let clock = &*self.peers.runtime.clock;
-        *self.state.offered_at.lock() = clock.monotonic();
         let mut response = {
             let mut jobs = self.state.jobs.lock();
             jobs.retain(|_, job| job.finished_at.is_none_or(|at| clock.monotonic() < at + WAIT));
@@ -134,7 +108,7 @@ impl Replication {
             jobs.entry(key.clone()).or_insert_with(start).response.clone()
         };
         // Without a result by then, the sender asks again.
-        let _ = timeout(clock, wait, response.changed()).await;
+        let _ = timeout(clock, WAIT, response.changed()).await;
         let Some(response) = response.borrow().clone() else { return in_progress() };
         self.state.jobs.lock().remove(&key);
         if self.state.is_giving_up(&repository, parts) { refusal() } else { response }
@@ -145,7 +119,7 @@ impl Replication {
         let repository = &repository;
         if parts.is_some() {
             self.note_spread(repository);
-        } else if self.state.is_spread(repository) && compat::stores_parts(&self.peers.member(&sender)) {
+        } else if self.state.is_spread(repository) {
             return Ok(Receipt { is_spread: true, ..Receipt::default() });
         }
         let mut to_confirm: BTreeSet<Digest> =
@@ -180,7 +154,6 @@ impl Replication {
         let mut receipt = Receipt::default();
         let mut blobs = Vec::new();
         let mut seen = BTreeSet::new();
-        let manifests = self.without_leftovers(sender, repository, manifests, &mut receipt).await?;
         // Manifests go first: they have the sizes of the blobs, and keep them from garbage collection.
         let storing =
             manifests.into_iter().map(|offered| self.store_manifest(sender, repository, offered, parts));
@@ -220,35 +193,6 @@ impl Replication {
             }
         }
         Ok(receipt)
-    }
-
-    /// Returns the offered manifests that need a replica.
-    ///
-    /// Leftovers (copies that release 0.3.0 wrongly stored under short names) need no replica. They are confirmed
-    /// without being stored, because otherwise the sender would never be safe to stop for its upgrade.
-    async fn without_leftovers(
-        &self,
-        sender: NodeId,
-        repository: &RepositoryName,
-        manifests: Vec<OfferedManifest>,
-        receipt: &mut Receipt,
-    ) -> Result<Vec<OfferedManifest>, ReplicationError> {
-        let member = self.peers.member(&sender);
-        let mut needed = Vec::new();
-        for offered in manifests {
-            if !self.leftovers.is_leftover(&member, repository, &offered.digest).await? {
-                needed.push(offered);
-                continue;
-            }
-            let bytes = self.read_manifest(sender, repository, &offered.digest).await?;
-            let parsed = ParsedManifest::parse(&bytes, Some(&offered.media_type))
-                .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
-            let blobs =
-                parsed.facts.references.into_iter().filter(|reference| reference.kind == ReferenceKind::Blob);
-            receipt.blobs.extend(blobs.map(|blob| blob.digest));
-            receipt.manifests.insert(offered.digest);
-        }
-        Ok(needed)
     }
 
     /// The verified bytes of a manifest of the sender.

@@ -8,8 +8,6 @@
 use std::collections::BTreeSet;
 
 use dockless_oci::RepositoryName;
-use dockless_peers::compat;
-use dockless_transport::Member;
 
 use super::Replication;
 
@@ -28,15 +26,11 @@ impl Replication {
         }
     }
 
-    /// Begins to spread a repository that has become large, unless a member of an earlier release is connected.
+    /// Begins to spread a repository that has become large.
     pub(super) fn spread_if_large(&self, repository: &RepositoryName) {
         let settings = &self.peers.sharing.settings;
         let usage = self.peers.registry.stored().view().and_then(|view| Ok(view.usage(repository)?));
-        let is_of_earlier_release = |member: &Member| member.connected && !compat::stores_parts(member);
-        if settings.copies > 1
-            && usage.is_ok_and(|usage| usage.bytes > settings.spread_above)
-            && self.peers.discovery.select(|member| is_of_earlier_release(member).then_some(())).is_empty()
-        {
+        if settings.copies > 1 && usage.is_ok_and(|usage| usage.bytes > settings.spread_above) {
             self.note_spread(repository);
         }
     }

@@ -13,13 +13,12 @@ use dockless_oci::{Digest, Reference, RepositoryName, hex};
 use dockless_overlay::spread::Parts;
 use dockless_peers::ledger::blobs_in;
 use dockless_peers::wire::Summary;
-use dockless_peers::{PeerError, Response, compat, post};
+use dockless_peers::{PeerError, Response, post};
 use dockless_transport::Member;
 use http::StatusCode;
 
 use super::Replication;
-use super::offer::{ANSWER_MAX, BATCH};
-use super::receive::WAIT;
+use super::offer::BATCH;
 use super::state::JobKey;
 use crate::error::ReplicationError;
 
@@ -96,8 +95,8 @@ struct Checksums {
 }
 
 impl Replication {
-    /// Compares the replica of a member with that of this node. If the repository is small or the member runs an
-    /// earlier release, every bucket counts as different.
+    /// Compares the replica of a member with that of this node. If the repository is small, every
+    /// bucket counts as different.
     pub(super) async fn differences(
         &self,
         member: &Member,
@@ -106,7 +105,7 @@ impl Replication {
     ) -> Result<Differences, ReplicationError> {
         let usage = self.peers.registry.stored().view()?.usage(repository)?;
         let size = usage.manifests + usage.tags;
-        if !compat::has_directories(member) || size < MANIFESTS_AND_TAGS_MIN {
+        if size < MANIFESTS_AND_TAGS_MIN {
             return Ok(Differences::all());
         }
         let count = usize::try_from(size / PER_BUCKET).map_or(BUCKETS_MAX, |count| count.min(BUCKETS_MAX));
@@ -115,7 +114,7 @@ impl Replication {
         let own = self.checksums(repository, count.next_multiple_of(8), parts.map(|_| Parts::NONE)).await?;
         let checksums = own.sums.iter().map(|sum| format!("{sum:x}")).collect();
         let request = post("/peer/v1/summary", &Summary { repository: repository.clone(), checksums, parts });
-        let body = self.poll(member, repository, request, ANSWER_MAX).await?;
+        let body = self.poll(member, repository, request).await?;
         let equal: BTreeSet<usize> = serde_json::from_slice(&body).map_err(PeerError::Json)?;
         Ok(Differences(
             (0..own.sums.len()).map(|at| !equal.contains(&at) || own.unsettled.contains(&at)).collect(),
@@ -149,7 +148,7 @@ impl Replication {
                 .filter(|at| format!("{:x}", own.sums[*at]) == checksums[*at] && !own.unsettled.contains(at));
             Ok(Response::json(&equal.collect::<Vec<_>>()))
         };
-        self.run_job(JobKey::new(sender, body), repository, parts, WAIT, Box::pin(compare)).await
+        self.run_job(JobKey::new(sender, body), repository, parts, Box::pin(compare)).await
     }
 
     async fn checksums(

@@ -174,15 +174,7 @@ impl SecretWatch {
             *self.excluded_by.lock() = Some(report.node);
         }
         let read = |(report, at_ms): (SecretReport, u64)| {
-            let old_release =
-                Note { now_ms: at_ms, generation: Generation { issued_ms: at_ms, ..own.clone() } };
-            let mut note: Note = match serde_json::from_str(&report.note) {
-                Ok(note) => note,
-                // An earlier release sends no note, so its exclusions are unknown. Accept its answer only if the
-                // question was about this node's current secret.
-                Err(_) if report.is_about_current => old_release,
-                Err(_) => return None,
-            };
+            let mut note: Note = serde_json::from_str(&report.note).ok()?;
             note.generation = own.vetted(note.generation, &report.node);
             (!own.excludes(&report.node)).then_some((report, note, at_ms))
         };

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_overlay::ASKED_MAX;
@@ -19,10 +18,6 @@ use crate::heartbeats::HEARTBEAT_EVERY;
 
 /// The number of new members that are remembered.
 const NEWCOMERS_MAX: usize = 256;
-
-/// A member of an earlier release cannot report its progress. It counts as done when no member has offered this node a
-/// replica for this long.
-const OFFERS_ENDED_AFTER: Duration = Duration::from_secs(5);
 
 /// The new members that have asked for their share, keyed by id and session (which changes at each restart). The flag
 /// says whether this node has planned its replicas again for that member.
@@ -40,7 +35,6 @@ struct ShareProgress {
     /// The number of repositories that the responding member is still copying; `None` until it has planned them.
     pending: Option<usize>,
     /// One of these repositories, with its last error.
-    #[serde(default)]
     example: Option<String>,
     /// The number of storage members that answer the responding member, including the one that asks.
     members: usize,
@@ -131,11 +125,7 @@ impl Safety {
                     pending = pending.max(count);
                     expected = expected.max(members);
                 }
-                // The member runs an earlier release, which does not know the request.
-                Ok(None) => {
-                    is_known &= has_settled && self.replication.without_offers_for() > OFFERS_ENDED_AFTER
-                }
-                Ok(Some(_)) | Err(_) => is_known = false,
+                Ok(_) | Err(_) => is_known = false,
             }
         }
         if pending > 0 {
@@ -149,7 +139,7 @@ impl Safety {
         if !has_settled && !self.has_met_all(&members, expected).await {
             return Share::Unknown;
         }
-        // Check the layers here too: members of earlier releases report that they are done when they give up.
+        // Check the layers here too: a member can only copy those that it has.
         match self.replication.complete_own_layers().await {
             Ok(None) => Share::Complete,
             Ok(Some(layer)) => Share::Lacking(layer),

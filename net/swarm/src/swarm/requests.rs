@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dockless_meta::NodeId;
+use dockless_meta::{NodeId, View};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_peers::wire::{FetchRequest, Names, PAGE_MAX, TicketRequest};
 use dockless_peers::{Request, Response};
@@ -15,7 +15,7 @@ use super::Swarm;
 use crate::connection::Running;
 use crate::replication::Differences;
 use crate::rotation::{ROTATION_DELAY, is_overdue};
-use crate::{protocol1, tombstones};
+use crate::tombstones;
 
 impl Swarm {
     /// Handles a request of another member.
@@ -50,8 +50,8 @@ impl Swarm {
                 return self.connection.uploads.on_status_request(&running.peers, node, &request).await;
             }
             let mut member = running.peers.discovery.member(node);
-            // Wait until the member has described itself (`protocol` is 0 until then). Its permissions depend on the
-            // description, so private content would otherwise look absent to a member that has just connected.
+            // Wait until the member has described itself. Its permissions depend on the description, so private
+            // content would otherwise look absent to a member that has just connected.
             let needs_description = running.peers.sharing.has_accounts()
                 && matches!(
                     request.path.as_str(),
@@ -68,7 +68,7 @@ impl Swarm {
                 );
             let is_for_backup = matches!(request.path.as_str(), "inventory" | "volume");
             if (needs_description || is_for_backup)
-                && member.as_ref().is_none_or(|member| member.protocol == 0)
+                && member.as_ref().is_none_or(|member| !member.has_description())
             {
                 member = running.peers.discovery.reach(node).await;
                 if member.is_none() {
@@ -147,7 +147,7 @@ impl Running {
                         Ok(request.get("all").is_some()
                             || self.replication.offer_of(&view, &repository, digest)?.is_some())
                     };
-                    protocol1::list_manifests(&view, &repository, request, is_offered)
+                    list_manifests(&view, &repository, request, is_offered)
                 }
                 None => Err(Error::NameUnknown),
             },
@@ -166,8 +166,6 @@ impl Running {
             }
             // When the images were last used, for retention rules.
             "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
-            // Leftovers are stray copies that release 0.3.0 stored under short repository names.
-            "leftovers" if is_read && member.is_some() => self.leftovers.on_request(request),
             "links" if is_read => self.names.on_links_request(member, request).await,
             "deletions" if is_post => {
                 self.names.on_deletions(node, &readable.ok_or(Error::NameUnknown)?, &request.body).await
@@ -216,7 +214,6 @@ impl Running {
             }
             "progress" if is_read => self.answer_progress(member, request),
             "repositories" if is_read => self.shared_repositories(member, request).await,
-            "copies" if is_post => Ok(self.replication.on_copy_request(*node, &request.body).await),
             "replicas" if is_post => Ok(self.replication.on_offer(*node, &request.body).await),
             // Unlike a pull, this does not count as a use of the manifest.
             "manifest" if is_read => {
@@ -346,4 +343,23 @@ impl Running {
         }
         Ok(Response::Blob(repository, digest))
     }
+}
+
+/// Handles `GET /peer/v1/manifests`: a page of the manifests that need replicas.
+fn list_manifests(
+    view: &View,
+    repository: &RepositoryName,
+    request: &Request,
+    is_offered: impl Fn(&Digest) -> Result<bool, Error>,
+) -> Result<Response, Error> {
+    let after = request.get("after").and_then(|after| Digest::parse(after).ok());
+    let digests = view.manifests(repository, after.as_ref(), PAGE_MAX)?;
+    let next = if digests.len() == PAGE_MAX { digests.last().map(ToString::to_string) } else { None };
+    let mut names = Vec::with_capacity(digests.len());
+    for digest in digests {
+        if is_offered(&digest)? {
+            names.push(digest.to_string());
+        }
+    }
+    Ok(Response::json(&Names { names, next, surroundings: None }))
 }

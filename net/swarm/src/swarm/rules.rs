@@ -5,7 +5,6 @@
 
 use std::sync::atomic::Ordering;
 
-use dockless_peers::compat;
 use dockless_transport::Member;
 
 use super::Swarm;
@@ -22,17 +21,12 @@ impl Swarm {
         self.connection.running().is_some() && !self.connection.accounts.is_shared()
     }
 
-    /// The members whose release is too old to apply the settings. If this node shares its settings, the list also has
-    /// each member that does not share them and has not reported its status yet.
+    /// If this node shares its settings: the members that do not share them and have not reported their status yet.
     #[must_use]
     pub fn members_without_settings(&self) -> Vec<String> {
         let Some(running) = self.connection.running() else { return Vec::new() };
-        let is_outdated = |member: &&Member| match running.peers.statuses.given(member) {
-            Some(status) => status.rules.is_none(),
-            None => {
-                self.connection.accounts.is_shared()
-                    || (member.protocol > 0 && !compat::takes_heartbeats(member))
-            }
+        let is_outdated = |member: &&Member| {
+            self.connection.accounts.is_shared() && running.peers.statuses.given(member).is_none()
         };
         let members = running.peers.discovery.members();
         members.iter().filter(|member| !member.shares_accounts).filter(is_outdated).map(label).collect()
@@ -45,7 +39,7 @@ impl Swarm {
         let own = self.connection.rules_hash.load(Ordering::Relaxed);
         let members = running.peers.discovery.members();
         let differs =
-            |member: &&Member| running.peers.statuses.of(member).rules.is_some_and(|other| other != own);
+            |member: &&Member| running.peers.statuses.given(member).is_some_and(|status| status.rules != own);
         members.iter().filter(differs).map(label).collect()
     }
 }

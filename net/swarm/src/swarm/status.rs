@@ -12,7 +12,7 @@ use dockless_rest::operations as op;
 use dockless_rest::operations::{Operation, Typed};
 use dockless_rest::route::Route;
 use dockless_runtime::BoxFuture;
-use dockless_transport::{Member, PROTOCOL};
+use dockless_transport::{Member, Protocol};
 use http::StatusCode;
 
 use super::Swarm;
@@ -221,7 +221,7 @@ impl Swarm {
         let too_few_copies = too_few.len();
         let listed = too_few.into_iter().take(TOO_FEW_MAX);
         let membership = Membership {
-            protocol: PROTOCOL,
+            protocol: Protocol::OWN.number,
             id: peers.discovery.id().to_string(),
             name: settings.name.clone(),
             role: if peers.guest.is_some() { "guest".to_owned() } else { role(peers.is_cache()) },
@@ -298,7 +298,7 @@ fn member(member: &Member) -> SwarmMember {
         shares_accounts: member.shares_accounts,
         role: role(member.is_cache),
         zone: member.zone.clone(),
-        protocol: (member.protocol > 0).then_some(member.protocol),
+        protocol: member.has_description().then_some(member.protocol),
         addresses: member.addresses.iter().map(ToString::to_string).collect(),
         connected: member.connected,
         idle: member.idle,

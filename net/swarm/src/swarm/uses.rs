@@ -109,7 +109,7 @@ impl Running {
     /// Answers a request for the uses in a repository, or takes an announcement.
     ///
     /// `readable` is the repository if the member may read it. If the member may not, it gets an empty list, because a
-    /// 404 would look like the response of an older release.
+    /// 404 would count as a missing report.
     pub(crate) async fn answer_uses(
         &self,
         readable: Option<RepositoryName>,

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::{Actor, Retry};
 use crate::identity::{node_of, peer_of};
-use crate::member::{Contact, DIRECTORIES};
+use crate::member::Contact;
 use crate::parting;
 use crate::transport::multiaddr;
 
@@ -111,9 +111,8 @@ impl Actor {
         // Drop the expired agreements to close a connection, and the last-use times of disconnected members.
         usage.parting.retain(|_, until| now < *until);
         usage.used.retain(|node, _| members.get(node).is_some_and(|member| member.connected));
-        // Only members with protocol version `DIRECTORIES` or later can agree to close a connection. Older members
-        // would reconnect at once. Each candidate is paired with the time when its connection was last used.
-        let closable = members.values().filter(|member| member.connected && member.protocol >= DIRECTORIES);
+        // Each candidate is paired with the time when its connection was last used.
+        let closable = members.values().filter(|member| member.connected && member.has_description());
         let closable = closable.map(|member| member.node).filter(|node| !usage.needed.contains(node));
         let closable = closable.map(|node| (usage.used.get(&node).copied().unwrap_or_default(), node));
         let count = self.links.len().saturating_sub(self.parting.len());
