@@ -57,6 +57,8 @@ pub(crate) struct Host {
     pub(crate) interface: Interface,
     /// Further lines of its configuration file.
     pub(crate) configuration: RefCell<String>,
+    /// Further words of its description, each after a space, which let it pass for another release.
+    pub(crate) announces: Cell<&'static str>,
     pub(crate) disk: RefCell<Arc<SimDisk>>,
     /// The methods and targets of its requests so far.
     pub(crate) requests: RefCell<Vec<String>>,
@@ -89,6 +91,7 @@ impl Host {
         Self {
             interface: Interface { wires: wires.clone(), address: IpAddr::from([10, 0, 0, number]) },
             configuration: RefCell::default(),
+            announces: Cell::default(),
             disk: with_metadata_key(SimDisk::new()).into(),
             requests: RefCell::default(),
             world: world.clone(),
@@ -158,7 +161,8 @@ impl Host {
         let ((process, runtime), (stop, stopping)) =
             (Process::start(machine, self.name(), self.seed()), shutdown());
         let [(clients, of_clients), (owner, of_owner)] = [(); 2].map(|()| mpsc::channel(64));
-        let (links, (opened, ledger)) = (links::on(self.interface.clone()), oneshot::channel());
+        let (links, (opened, ledger)) =
+            (links::on(self.interface.clone(), self.announces.get()), oneshot::channel());
         let embedded = Embedded {
             runtime,
             settings: self.settings(),

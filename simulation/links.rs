@@ -74,8 +74,10 @@ struct Node {
     stopping: Shutdown,
 }
 
-pub(crate) fn on(interface: Interface) -> Arc<StartLinks> {
-    Arc::new(move |runtime, settings, table| {
+/// `words` are added to the node's description, where they replace its own.
+pub(crate) fn on(interface: Interface, words: &'static str) -> Arc<StartLinks> {
+    Arc::new(move |runtime, settings, mut table| {
+        table.description += words;
         let address = settings.listen[0];
         let listener = interface.listen(address).map_err(|error| StartError::Listen { address, error })?;
         table.on_listening(&[address], settings.bootstrap.iter().any(|name| *name != address.to_string()));

@@ -10,6 +10,7 @@ mod joins;
 mod mirrors;
 mod names;
 mod reconnections;
+mod releases;
 mod removals;
 mod replication;
 mod rollouts;

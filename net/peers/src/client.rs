@@ -141,6 +141,9 @@ impl MemberClient {
     async fn send_on_any(&self, node: &NodeId, request: Outgoing) -> Result<Response<Incoming>, PeerError> {
         let request = self.outgoing(request).await?;
         self.discovery.touch(node);
+        if self.discovery.is_refused(node) {
+            self.close_idle(node);
+        }
         // Try the idle connections first. If the member has closed all of them, open a new connection.
         while let Some(mut sender) = self.take_idle(node) {
             if sender.is_closed() || sender.ready().await.is_err() {

@@ -47,7 +47,7 @@ use crate::rotation::{SecretWatch, StoredGeneration};
 use crate::safety::Safety;
 use crate::safety::share::Newcomers;
 use crate::uploads::{self, Uploads};
-use crate::{Token, rotation as secrets, tombstones};
+use crate::{Token, releases, rotation as secrets, tombstones};
 
 /// How long to wait for the port to become free after leaving a swarm. The port stays in use until the task that owns
 /// it is next scheduled.
@@ -371,14 +371,22 @@ impl Connection {
         self.runtime.spawn("connections of members", async move {
             while let Some(mut stream) = incoming.next().await {
                 let rotations = rotations.clone();
-                // A connection expires as soon as the secret is replaced.
-                let has_expired = move || rotations.load(Ordering::SeqCst) != opened_at;
+                let node = stream.node;
+                let parts = accepting.clone();
+                // A connection expires as soon as the secret is replaced, or the member is refused.
+                let has_expired = move || {
+                    rotations.load(Ordering::SeqCst) != opened_at
+                        || parts.upgrade().is_some_and(|running| running.peers.discovery.is_refused(&node))
+                };
                 stream.stream =
                     Box::new(ExpiringStream { unread: Bytes::new(), stream: stream.stream, has_expired });
                 let Some(running) = accepting.upgrade() else { return };
                 let connections = connections.clone();
                 let uploads = uploads.clone();
                 runtime.spawn("connection of a member", async move {
+                    if running.peers.discovery.admit(&node).await.is_err() {
+                        return;
+                    }
                     let Some((stream, first_bytes)) = running.pieces.accept(stream).await else { return };
                     if first_bytes == *uploads::INTRODUCTION {
                         uploads.accept(&running.peers, stream).await;
@@ -433,6 +441,10 @@ impl Connection {
             peers.spawn("timestamps in the future", peers.clone().keep_correcting_stamps());
             peers.spawn("brought repositories", names.clone().compare_brought());
             peers.spawn("votes of ended attempts", majority.clone().keep_releasing());
+        }
+        // The operator of a guest cannot upgrade the other guests.
+        if peers.guest.is_none() {
+            peers.spawn("refused members", releases::report_refused(peers.clone()));
         }
         let jobs = JobOffers::start(peers.clone());
         let builds = Builds::load(peers.clone(), locator.clone(), self.state.clone()).await;

@@ -21,7 +21,7 @@
 //! | `replication` | replicas on other members and on this node |
 //! | `majority`, `tombstones` | the votes for new immutable tags, and when the records of deletions may go |
 //! | `names` | current tags and manifests, and whether content is absent |
-//! | `heartbeats`, `rotation` | which members are alive, and which swarm secret is valid |
+//! | `heartbeats`, `releases`, `rotation` | which members are alive or refused, and which swarm secret is valid |
 
 mod account_upkeep;
 mod builds;
@@ -35,6 +35,7 @@ mod joining;
 mod majority;
 mod merge;
 mod names;
+mod releases;
 mod replication;
 mod reports;
 mod rotation;

@@ -208,6 +208,8 @@ struct Link {
     id: ConnectionId,
     since: Duration,
     is_relayed: bool,
+    /// The other end, unless the connection is relayed.
+    address: Option<SocketAddr>,
     /// The address to which this node connected without a relay or hole punching.
     dialled: Option<Multiaddr>,
 }
@@ -505,7 +507,6 @@ impl Actor {
     }
 
     fn on_connected(&mut self, peer: &PeerId, id: ConnectionId, endpoint: &ConnectedPoint) {
-        let address = socket_address(endpoint.get_remote_address());
         let links = self.links.entry(*peer).or_default();
         // If there is also a relayed connection, the direct one may come from hole punching. Its address then works
         // for no other connection.
@@ -517,15 +518,22 @@ impl Actor {
             id,
             since: self.runtime.clock.monotonic(),
             is_relayed: endpoint.is_relayed(),
+            address: socket_address(endpoint.get_remote_address()),
             dialled: is_plain_dial.then(|| endpoint.get_remote_address().clone()),
         });
+        self.note_connection(peer);
+    }
+
+    /// Records the latest connection to a member in the member table.
+    fn note_connection(&mut self, peer: &PeerId) {
+        let Some(links) = self.links.get(peer) else { return };
         let is_relayed = links.iter().all(|link| link.is_relayed);
+        let dialled = links.last().and_then(|link| socket_address(link.dialled.as_ref()?));
         let now_ms = self.runtime.clock.unix_ms();
-        let dialled = if is_plain_dial { address } else { None };
         let was_lost = self.with_member(peer, |member| member.on_connection(dialled, is_relayed, now_ms));
         if was_lost == Some(true) {
             self.member_search = Retry::at_once();
-            let address = address.map(field::display);
+            let address = links.last().and_then(|link| link.address).map(field::display);
             tracing::info!(
                 member = short_id(peer),
                 address,
@@ -563,6 +571,17 @@ impl Actor {
             addresses.retain(|address| ip_address(address).is_none_or(|ip| !ip.is_loopback()));
         }
         let sockets: Vec<SocketAddr> = addresses.iter().filter_map(socket_address).collect();
+        let now_ms = self.runtime.clock.unix_ms();
+        let Some(node) = node_of(peer) else { return };
+        let was_refused = self.shared.is_refused(&node);
+        if !self.shared.vet(node, &info.agent_version, &sockets, now_ms) {
+            self.reaching.remove(peer);
+            self.swarm.behaviour_mut().kademlia.remove_peer(peer);
+            return;
+        }
+        if was_refused {
+            self.note_connection(peer);
+        }
         let is_relayed = self.links.get(peer).is_some_and(|links| links.iter().all(|link| link.is_relayed));
         if is_relayed && !sockets.is_empty() {
             // Try a direct connection. It works if only one of the nodes is behind a NAT, or if both are behind the
@@ -570,7 +589,6 @@ impl Actor {
             let direct = sockets.iter().copied().map(multiaddr).collect();
             self.dial_if(PeerCondition::NotDialing, peer, direct);
         }
-        let now_ms = self.runtime.clock.unix_ms();
         let is_new = self.with_member(peer, |member| {
             member.uses_relay = addresses.iter().flatten().any(|part| part == Protocol::P2pCircuit);
             member.on_description(&info.agent_version, &sockets, now_ms)
@@ -622,7 +640,7 @@ impl Actor {
             let lost = members.values().filter(|member| !member.is_reachable());
             lost.map(|member| (member.node, member.addresses.clone())).collect()
         };
-        let is_alone = self.swarm.connected_peers().next().is_none();
+        let is_alone = self.swarm.connected_peers().all(|peer| self.is_refused(peer));
         let neighbours = self.missing_neighbours();
         self.retries.retain(|node, _| neighbours.contains(node) || lost.iter().any(|(lost, _)| lost == node));
         let latest_retry = now + RETRY_FEW_MAX.max(Duration::from_secs(lost.len() as u64));
@@ -671,7 +689,9 @@ impl Actor {
         }
         let is_settled = |link: &Link| link.dialled.is_some() && link.since + SETTLED <= now;
         let candidates = self.links.iter().filter(|(peer, links)| {
-            links.iter().any(is_settled) && !self.relays.values().any(|relay| relay == *peer)
+            links.iter().any(is_settled)
+                && !self.is_refused(peer)
+                && !self.relays.values().any(|relay| relay == *peer)
         });
         let mut candidates: Vec<PeerId> = candidates.map(|(peer, _)| *peer).collect();
         if !candidates.is_empty() && self.dial_back.is_due(now, &self.runtime) {
@@ -749,7 +769,9 @@ impl Actor {
                     .values()
                     .any(|member| member.is_reachable() && member.addresses.contains(&address));
                 drop(members);
-                if !is_known {
+                // A refused member is not reachable, but keeps its connection.
+                let is_linked = self.links.values().flatten().any(|link| link.address == Some(address));
+                if !is_known && !is_linked {
                     // If this leads to a connected member, the handshake detects it.
                     let _ = self.swarm.dial(DialOpts::unknown_peer_id().address(multiaddr(address)).build());
                 }
@@ -798,9 +820,13 @@ impl Actor {
         let _ = self.swarm.dial(options);
     }
 
-    /// Changes the record of a member; `None` for an id that no member can have.
+    fn is_refused(&self, peer: &PeerId) -> bool {
+        node_of(peer).is_some_and(|node| self.shared.is_refused(&node))
+    }
+
+    /// Changes the record of a member; `None` for a refused member, and for an id that no member can have.
     fn with_member<T>(&self, peer: &PeerId, change: impl FnOnce(&mut Member) -> T) -> Option<T> {
-        let node = node_of(peer)?;
+        let node = node_of(peer).filter(|node| !self.shared.is_refused(node))?;
         let mut members = self.shared.members();
         if !members.contains_key(&node) && members.len() >= MEMBERS_MAX {
             // The table is full, so evict members to make room.

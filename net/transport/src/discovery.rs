@@ -122,6 +122,7 @@ impl Discovery {
             .collect();
         let shared = Arc::new(Shared {
             members: Mutex::new(members),
+            refused: Mutex::default(),
             addresses: Mutex::default(),
             announced: Mutex::default(),
             own_key_at: Mutex::default(),
@@ -360,21 +361,49 @@ impl Discovery {
         None
     }
 
+    /// Whether this node exchanges nothing with a node, because their releases do not work together.
+    #[must_use]
+    pub fn is_refused(&self, node: &NodeId) -> bool {
+        self.shared.is_refused(node)
+    }
+
+    /// Waits for the description of a member that has just connected.
+    ///
+    /// # Errors
+    /// If the node is refused.
+    pub async fn admit(&self, node: &NodeId) -> io::Result<()> {
+        let is_awaited = self
+            .shared
+            .members()
+            .get(node)
+            .is_some_and(|member| member.connected && !member.has_description());
+        if is_awaited {
+            Box::pin(self.reach(node)).await;
+        }
+        if self.is_refused(node) {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "its release does not work with this one",
+            ));
+        }
+        Ok(())
+    }
+
     /// Opens a connection for HTTP requests to a member: directly if possible, else through an existing libp2p
     /// connection, which another member may relay.
     ///
     /// # Errors
     /// If the member cannot be reached.
     pub async fn connect(&self, node: &NodeId) -> io::Result<PeerStream> {
-        let mut member = self.member(node);
-        let must_reach = match &member {
+        let must_reach = match self.member(node) {
             Some(member) => member.idle || (member.addresses.is_empty() && !member.connected),
             None => true,
         };
         if must_reach {
             self.reach(node).await;
-            member = self.member(node);
         }
+        self.admit(node).await?;
+        let member = self.member(node);
         let is_relayed = member.as_ref().is_some_and(|member| member.relayed);
         let is_connected = member.as_ref().is_some_and(|member| member.connected);
         let addresses = member.map(|member| member.addresses).unwrap_or_default();
@@ -424,6 +453,7 @@ impl Discovery {
     /// # Errors
     /// If there is no connection.
     pub async fn open_stream(&self, node: &NodeId) -> io::Result<PeerStream> {
+        self.admit(node).await?;
         self.links.open_stream(*node).await
     }
 

@@ -90,12 +90,23 @@ impl MemberTable {
     /// Records that a member has connected and described itself.
     pub fn on_connection(&self, node: NodeId, address: SocketAddr, description: &str) {
         let now_ms = self.clock.unix_ms();
-        let mut members = self.shared.members();
-        let member = members.entry(node).or_insert_with(|| Member { met_ms: now_ms, ..Member::new(node) });
-        let was_lost = member.on_connection(Some(address), false, now_ms);
-        let has_changed = member.on_description(description, &[address], now_ms);
-        if has_changed || was_lost {
-            self.shared.notify_member_change();
+        let connect = || {
+            let mut members = self.shared.members();
+            let member =
+                members.entry(node).or_insert_with(|| Member { met_ms: now_ms, ..Member::new(node) });
+            let was_lost = member.on_connection(Some(address), false, now_ms);
+            let has_changed = member.on_description(description, &[address], now_ms);
+            if has_changed || was_lost {
+                self.shared.notify_member_change();
+            }
+        };
+        // The same order as with libp2p, where the connection precedes the description.
+        let was_refused = self.shared.is_refused(&node);
+        if !was_refused {
+            connect();
+        }
+        if self.shared.vet(node, description, &[address], now_ms) && was_refused {
+            connect();
         }
     }
 
@@ -126,6 +137,9 @@ impl MemberTable {
 
     /// Records that a member has answered a ping, or that its last connection has ended.
     pub fn on_state(&self, node: NodeId, is_connected: bool) {
+        if self.shared.is_refused(&node) {
+            return;
+        }
         let mut members = self.shared.members();
         let Some(member) = members.get_mut(&node) else { return };
         member.connected = is_connected;

@@ -10,7 +10,7 @@ use dockless_meta::NodeId;
 use dockless_overlay::Position;
 
 use crate::identity::position_of_node;
-use crate::protocol::Protocol;
+use crate::protocol::{Incompatible, Protocol};
 
 /// The maximum number of addresses of a member: both IP versions on several interfaces, and its public ones.
 const ADDRESSES_MAX: usize = 8;
@@ -72,6 +72,8 @@ pub struct Member {
     pub instance: u64,
     /// The number of the [`Protocol`] that it announced; 0 until it has described itself.
     pub protocol: u32,
+    /// The lowest number that it works with; 0 if it announces none, as 0.4.0 does.
+    pub(crate) minimum: u32,
     /// Whether it has described itself on the current connection.
     pub(crate) is_described: bool,
     /// The round-trip time of a packet.
@@ -102,6 +104,7 @@ impl Member {
             session_ms: 0,
             instance: 0,
             protocol: 0,
+            minimum: 0,
             round_trip: None,
         }
     }
@@ -139,6 +142,15 @@ impl Member {
     #[must_use]
     pub fn has_description(&self) -> bool {
         self.protocol > 0
+    }
+
+    /// Why this node refuses it, if its description says so. The message calls it `name`.
+    #[must_use]
+    pub fn incompatibility(&self, name: &str) -> Option<Incompatible> {
+        if !self.has_description() {
+            return None;
+        }
+        Protocol { number: self.protocol, minimum: self.minimum }.check(name).err()
     }
 
     /// How to connect to it.
@@ -218,6 +230,7 @@ impl Member {
         self.shares_accounts = false;
         // A description without a `protocol` word means version 1.
         self.protocol = 1;
+        self.minimum = 0;
         self.instance = 0;
         self.is_cache = false;
         self.is_described = true;
@@ -229,7 +242,8 @@ impl Member {
                 Some(("shares", shares)) => self.shares_accounts = shares == "accounts",
                 Some(("role", role)) => self.is_cache = role == "cache",
                 Some(("upstream", name)) => self.upstreams.push(name.to_owned()),
-                Some(("protocol", version)) => self.protocol = version.parse().unwrap_or(1),
+                Some(("protocol", version)) => self.protocol = version.parse().unwrap_or(1).max(1),
+                Some(("minimum", version)) => self.minimum = version.parse().unwrap_or(0),
                 Some(("instance", number)) => self.instance = number.parse().unwrap_or(0),
                 _ => {}
             }
@@ -249,7 +263,7 @@ pub(crate) fn agent(name: &str, accounts: bool, zone: &str, is_cache: bool, inst
     let zone = if zone.is_empty() { String::new() } else { format!(" zone={zone}") };
     let accounts = if accounts { "yes" } else { "no" };
     let role = if is_cache { " role=cache" } else { "" };
-    let protocol = format!("protocol={}", Protocol::OWN.number);
+    let protocol = format!("protocol={} minimum={}", Protocol::OWN.number, Protocol::OWN.minimum);
     format!("dockless/{version} name={name} accounts={accounts}{zone}{role} {protocol} instance={instance}")
 }
 
@@ -278,6 +292,22 @@ mod tests {
         member.describe("x name=\u{1b}[31mred accounts=maybe =");
         assert_eq!((member.name.as_str(), member.accounts), ("31mred", false));
         assert_eq!(member.protocol, 1);
+    }
+
+    #[test]
+    fn the_description_decides_whether_a_member_is_refused() {
+        let mut member = Member::new(NodeId([1; 32]));
+        assert_eq!(member.incompatibility("b"), None);
+        for (description, expected) in [
+            ("dockless/0.3.0 protocol=4", Some(Incompatible::TooOld("b".to_owned()))),
+            ("protocol=100 minimum=99", Some(Incompatible::TooNew("b".to_owned()))),
+            ("dockless/0.4.0 protocol=5", None),
+            (&agent("b", false, "", false, 9), None),
+        ] {
+            member.describe(description);
+            assert_eq!(member.incompatibility("b"), expected, "{description}");
+        }
+        assert_eq!(member.minimum, Protocol::OWN.minimum);
     }
 
     #[test]

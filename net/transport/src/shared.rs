@@ -2,13 +2,14 @@
 //!
 //! A *route* is the HTTP traffic with one member that runs inside libp2p connections, for example through a relay.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use dockless_meta::NodeId;
+use dockless_overlay::table::MEMBERS_MAX;
 use dockless_runtime::Clock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -37,6 +38,8 @@ const UNKNOWN_ASKERS_MAX: usize = 4;
 /// The state that the task shares with its handles.
 pub(crate) struct Shared {
     pub(crate) members: Mutex<BTreeMap<NodeId, Member>>,
+    /// See [`Shared::vet`]. A node stays in this set when it is forgotten, because it may still be running.
+    pub(crate) refused: Mutex<BTreeSet<NodeId>>,
     /// The known addresses of this node.
     pub(crate) addresses: Mutex<Vec<SocketAddr>>,
     /// The addresses that this node announces to other members.
@@ -133,6 +136,38 @@ impl Shared {
     pub(crate) fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
         // The map is valid after each step, even after a panic.
         self.members.lock()
+    }
+
+    /// Applies the rule for mixed releases to a node's description. Returns whether this node works with it.
+    ///
+    /// A refused member counts as lost until it sends a description that passes. Its connection stays open and unused,
+    /// because it would replace a closed one at once.
+    pub(crate) fn vet(&self, node: NodeId, description: &str, addresses: &[SocketAddr], now_ms: u64) -> bool {
+        let mut described = Member::new(node);
+        described.describe(description);
+        if described.incompatibility("").is_none() {
+            self.refused.lock().remove(&node);
+            return true;
+        }
+        {
+            let mut refused = self.refused.lock();
+            if refused.len() >= MEMBERS_MAX {
+                refused.pop_first();
+            }
+            refused.insert(node);
+        }
+        if let Some(member) = self.members().get_mut(&node) {
+            member.on_description(description, addresses, now_ms);
+            member.connected = false;
+            member.idle = false;
+            member.relayed = false;
+        }
+        self.notify_member_change();
+        false
+    }
+
+    pub(crate) fn is_refused(&self, node: &NodeId) -> bool {
+        self.refused.lock().contains(node)
     }
 
     pub(crate) fn found_own_key(&self, address: SocketAddr) {

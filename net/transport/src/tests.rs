@@ -79,6 +79,32 @@ async fn nodes_that_know_one_address_find_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_of_an_old_release_is_lost_until_it_is_upgraded() {
+    let first = settings(1, 7, &[]);
+    let (a, _incoming) = start(&first).await;
+    let second = settings(2, 7, &first.listen);
+    // The upstreams end the description, so this word replaces the node's own.
+    let (old, _) = start(&Settings { upstreams: vec!["hub protocol=4".to_owned()], ..second.clone() }).await;
+    let node = old.id();
+    wait_for(&a, "it is refused", |a| a.is_refused(&node) && connected(a) == 0).await;
+    assert!(a.member(&node).unwrap().incompatibility("b").is_some());
+    assert!(a.reach(&node).await.is_none());
+    assert!(a.connect(&node).await.is_err() && a.open_stream(&node).await.is_err());
+
+    // Neither node connects again, although each would have done so by now.
+    wait_for(&old, "it is connected", |old| connected(old) == 1).await;
+    let sessions = || [a.member(&node), old.member(&a.id())].map(|member| member.unwrap().session_ms);
+    let before = sessions();
+    Runtime::real().clock.sleep(Duration::from_secs(5)).await;
+    assert_eq!((sessions(), connected(&a), connected(&old)), (before, 0, 1));
+
+    old.close();
+    let (_upgraded, _) = start(&Settings { listen: vec![free_address()], ..second }).await;
+    wait_for(&a, "it is admitted", |a| a.member(&node).is_some_and(|member| member.is_ready())).await;
+    assert!(a.connect(&node).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_members_can_use_http_on_the_port() {
     let first = settings(1, 7, &[]);
     let (a, mut incoming) = start(&first).await;

@@ -45,6 +45,9 @@ impl Actor {
             return;
         }
         let peer = peer_of(&contact.node);
+        if self.is_refused(&peer) && self.swarm.is_connected(&peer) {
+            return;
+        }
         let reaching = self.reaching.entry(peer).or_default();
         reaching.waiting.push(done);
         // Allow a search for the member's addresses if none is known, or if the member is behind a relay. Do not start
