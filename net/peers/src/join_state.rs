@@ -68,19 +68,12 @@ pub struct JoinState {
     record: Mutex<JoinRecord>,
     /// The repositories of [`JoinRecord::uncompared`], each with whether a member has been asked about it.
     brought: Mutex<BTreeMap<RepositoryName, bool>>,
-    /// Held while the record is written, so that an older record cannot overwrite a newer one.
-    saving: tokio::sync::Mutex<()>,
 }
 
 impl JoinState {
     /// Creates a state that is empty until [`JoinState::load`] is called.
     pub fn new(files: State) -> Self {
-        Self {
-            files,
-            record: Mutex::default(),
-            brought: Mutex::default(),
-            saving: tokio::sync::Mutex::default(),
-        }
+        Self { files, record: Mutex::default(), brought: Mutex::default() }
     }
 
     /// Reads the record.
@@ -102,9 +95,8 @@ impl JoinState {
 
     /// Writes the record.
     pub async fn save(&self) -> io::Result<()> {
-        let _in_order = self.saving.lock().await;
-        let record = self.record().clone();
-        self.files.save(FILE, &record).await
+        let saving = self.files.save(FILE, &*self.record());
+        saving.await
     }
 
     /// Records a tag that the join has changed. Returns false if it was recorded already with the same image.

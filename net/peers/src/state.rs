@@ -3,14 +3,13 @@
 //! A *rotation* replaces the secret. For a limited time, members that missed it can exchange the old secret for the new
 //! one.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use dockless_oci::hex;
-use dockless_runtime::Runtime;
-use dockless_runtime::disk::{create_dir_durable, read_file, remove_durable, write_file_durable};
+use dockless_runtime::{BoxFuture, Runtime, StateFile};
 use dockless_transport::{Former, Member, NodeKey, SwarmToken as Token};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -30,8 +29,8 @@ const HONOURED_MAX: usize = 32;
 pub struct State {
     runtime: Runtime,
     directory: PathBuf,
-    /// Held during a write, because two writes of one file would use the same temporary file.
-    writing: Arc<Mutex<()>>,
+    /// The files by name. Each is made once, so that it keeps its saves in order.
+    files: Arc<Mutex<BTreeMap<String, StateFile<Vec<u8>>>>>,
 }
 
 /// A replaced secret, and the members that can exchange it for the current secret until `until_ms`.
@@ -70,7 +69,7 @@ struct Remembered {
 impl State {
     /// The files in `directory`.
     pub fn new(runtime: Runtime, directory: PathBuf) -> Self {
-        Self { runtime, directory, writing: Arc::default() }
+        Self { runtime, directory, files: Arc::default() }
     }
 
     /// The directory of blobs that are being received in pieces.
@@ -201,9 +200,12 @@ impl State {
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
-    /// Writes a file durably, as JSON.
-    pub async fn save(&self, name: &str, value: &(impl Serialize + Sync)) -> io::Result<()> {
-        self.write(name, serde_json::to_vec(value)?).await
+    /// Writes a file durably, as JSON. Of overlapping calls, the value of the latest stays.
+    pub fn save(&self, name: &str, value: &impl Serialize) -> BoxFuture<'static, io::Result<()>> {
+        match serde_json::to_vec(value) {
+            Ok(bytes) => self.write(name, bytes),
+            Err(error) => Box::pin(std::future::ready(Err(error.into()))),
+        }
     }
 
     /// Deletes the secret and the other state of the swarm, but not the key of the node or the list of replaced
@@ -223,14 +225,7 @@ impl State {
 
     /// Deletes a file durably, if it exists.
     pub async fn remove(&self, name: &str) -> io::Result<()> {
-        let disk = self.runtime.disk.clone();
-        let path = self.directory.join(name);
-        let writing = self.writing.clone();
-        let remove = move || {
-            let _alone = writing.lock();
-            remove_durable(&*disk, &path)
-        };
-        self.runtime.blocking("remove the state of a swarm", remove).await.map_err(io::Error::other)?
+        self.file(name).remove_async(&self.runtime).await
     }
 
     /// Whether this node has had the cache role ever since it joined its swarm, so that it has no replicas. Stores the
@@ -274,29 +269,17 @@ impl State {
         self.write("members", text).await
     }
 
-    async fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let disk = self.runtime.disk.clone();
-        let path = self.directory.join(name);
-        let read = self
-            .runtime
-            .blocking("read the state of a swarm", move || read_file(&*disk, &path, FILE_BYTES_MAX));
-        match read.await.map_err(io::Error::other)? {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => read.map(Some),
-        }
+    fn file(&self, name: &str) -> StateFile<Vec<u8>> {
+        let new = || StateFile::bytes(self.directory.join(name), FILE_BYTES_MAX).creating_directory();
+        self.files.lock().entry(name.to_owned()).or_insert_with(new).clone()
     }
 
-    async fn write(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let disk = self.runtime.disk.clone();
-        let directory = self.directory.clone();
-        let path = self.directory.join(name);
-        let writing = self.writing.clone();
-        let write = move || {
-            let _alone = writing.lock();
-            create_dir_durable(&*disk, &directory)?;
-            write_file_durable(&*disk, Path::new(&path), &bytes, true)
-        };
-        self.runtime.blocking("write the state of a swarm", write).await.map_err(io::Error::other)?
+    async fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        self.file(name).load_async(&self.runtime).await
+    }
+
+    fn write(&self, name: &str, bytes: Vec<u8>) -> BoxFuture<'static, io::Result<()>> {
+        self.file(name).save_async(&self.runtime, &bytes)
     }
 }
 

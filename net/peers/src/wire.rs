@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dockless_meta::{NameChange, SIGNATURE_BYTES, Stamp};
-use dockless_oci::{Digest, Reference, RepositoryName, Tag, hex};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::spread::Parts;
 use dockless_overlay::{Claim, Position};
 use dockless_registry::Attestation;
@@ -172,7 +172,7 @@ impl Change {
             time_ms: change.stamp.time_ms,
             node: change.stamp.node.to_string(),
             accounts: change.accounts,
-            signature: hex::encode(&signature),
+            signature: hex::encode(signature),
             immutable: None,
             last_target: change.last_target,
         }
@@ -185,7 +185,7 @@ impl Change {
 
     /// Like `verified`, but skips the signature check if `is_stored` finds the same change with the same signature.
     pub(crate) fn verified_unless(self, is_stored: impl FnOnce(&NameChange) -> bool) -> Option<NameChange> {
-        let signature: [u8; SIGNATURE_BYTES] = hex::decode(&self.signature)?.try_into().ok()?;
+        let signature: [u8; SIGNATURE_BYTES] = hex::decode(&self.signature).ok()?.try_into().ok()?;
         let name = Reference::parse(&self.name).ok()?;
         // A manifest can only be deleted, or point to itself.
         if let (Reference::Digest(digest), Some(target)) = (&name, &self.target)

@@ -24,7 +24,7 @@ use dockless_peers::{
 };
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::{Counter, Gauge};
-use dockless_runtime::{MetricRegistry, Runtime, ShutdownTrigger, shutdown, timeout};
+use dockless_runtime::{Backoff, MetricRegistry, Runtime, ShutdownTrigger, Worker, shutdown};
 use dockless_transport::links::StartLinks;
 use dockless_transport::{
     Discovery, Incoming, IncomingStream, LookupCounters, Member, StartError, position_of_node,
@@ -62,6 +62,9 @@ const NEW_MEMBER_SAVED_WITHIN: Duration = Duration::from_millis(100);
 
 /// How often the list of members is saved.
 const REMEMBER_EVERY: Duration = Duration::from_secs(30);
+
+/// The retries of a failed save. They are frequent, so that the problem ends soon after a full disk has room again.
+const SAVE_RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(5));
 
 /// How a node enters its swarm.
 #[derive(PartialEq, Eq)]
@@ -469,19 +472,23 @@ impl Connection {
 
     /// Sends heartbeats while the node is in a swarm, and replaces the node's key if another member has the same key.
     pub(crate) async fn send_heartbeats(self: Arc<Self>) {
-        for round in 0.. {
-            self.runtime.clock.sleep(HEARTBEAT_EVERY).await;
-            let Some(running) = self.running() else { continue };
-            let is_clone =
-                running.peers.until_stopped(running.heartbeats.heartbeat(round)).await == Some(true);
-            drop(running);
-            if is_clone
-                && let Err(error) =
-                    self.replace_key("another member has the same key, as on a cloned machine").await
-            {
-                tracing::error!(%error, "this node has the same key as another member, and replacing the key failed; check its data directory and restart it");
-            }
+        let mut worker =
+            Worker::every(&self.runtime, "sending heartbeats", HEARTBEAT_EVERY).first_after(HEARTBEAT_EVERY);
+        let mut round = 0;
+        while worker.next_round().await {
+            worker.record(&self.send_heartbeat(round).await);
+            round += 1;
         }
+    }
+
+    async fn send_heartbeat(&self, round: usize) -> Result<(), SwarmError> {
+        let Some(running) = self.running() else { return Ok(()) };
+        let is_clone = running.peers.until_stopped(running.heartbeats.heartbeat(round)).await == Some(true);
+        drop(running);
+        if is_clone {
+            self.replace_key("another member has the same key, as on a cloned machine").await?;
+        }
+        Ok(())
     }
 
     /// Starts the discovery service. Retries while the service of a swarm that was just left still holds the port.
@@ -601,8 +608,22 @@ impl Connection {
 /// Saves the list of members while the node is in the swarm, and deletes the old pieces of partly received blobs.
 async fn keep_saving_members(running: Arc<Running>, state: State) {
     let mut written = Vec::new();
-    loop {
-        let mut changes = running.peers.discovery.changes();
+    let mut changes = running.peers.discovery.changes();
+    let mut worker = Worker::every(&running.peers.runtime, "saving the list of members", REMEMBER_EVERY)
+        .retrying(SAVE_RETRY);
+    let mut has_begun = false;
+    let mut saved = BTreeSet::new();
+    while worker.next_round_or(changes.changed()).await {
+        // The first member is saved at once: without it, a node that restarts would assume that it is the only member.
+        let is_first = match &running.peers.discovery.members()[..] {
+            [member] => written.is_empty() && !member.addresses.is_empty(),
+            _ => false,
+        };
+        if has_begun && !is_first {
+            let_members_settle(&running.peers, &saved).await;
+        }
+        has_begun = true;
+        changes.mark_unchanged();
         let members = running.peers.discovery.members();
         // Compare `seen_ms` by the hour, so that the saved time stays roughly current although the file is not written
         // in every round.
@@ -621,28 +642,19 @@ async fn keep_saving_members(running: Arc<Running>, state: State) {
                 )
             })
             .collect();
-        if current != written {
-            match running.save_members(&state).await {
-                Ok(()) => written = current,
-                Err(error) => tracing::warn!(%error, "saving the list of members failed; retrying"),
-            }
-        }
-        if let Err(error) = running.peers.absentees.save(&state).await {
-            tracing::warn!(%error, "saving the list of absent members failed; retrying");
-        }
-        running.pieces.clear().await;
-        // A change or the time limit both start the next round.
-        let _ = timeout(&*running.peers.runtime.clock, REMEMBER_EVERY, changes.changed()).await;
-        // The first member is saved at once: without it, a node that restarts would assume that it is the only member.
-        let is_first = match &running.peers.discovery.members()[..] {
-            [member] => written.is_empty() && !member.addresses.is_empty(),
-            _ => false,
+        // Saving the members includes the absentees.
+        let result = if current == written {
+            running.peers.absentees.save(&state).await
+        } else {
+            running.save_members(&state).await
         };
-        if !is_first {
-            let with_address = written.iter().filter(|(_, addresses, ..)| !addresses.is_empty());
-            let saved = with_address.map(|(node, ..)| *node).collect();
-            let_members_settle(&running.peers, &saved).await;
+        if result.is_ok() {
+            let with_address = current.iter().filter(|(_, addresses, ..)| !addresses.is_empty());
+            saved = with_address.map(|(node, ..)| *node).collect();
+            written = current;
         }
+        worker.record(&result);
+        running.pieces.clear().await;
     }
 }
 

@@ -9,7 +9,6 @@ use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_peers::{Peers, Request, Response, post};
 use dockless_registry::jobs::{JobError, JobRequest, Offers, Rank, Topology, Worker, Workers};
-use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use http::StatusCode;
@@ -89,8 +88,10 @@ impl JobOffers {
         let mut announced = Announcement::default();
         // The version stays 0 until this node first offers a job.
         let mut version = 0;
-        loop {
-            let mut changes = self.peers.discovery.changes();
+        let mut worker =
+            dockless_runtime::Worker::every(&self.peers.runtime, "exchanging offers of jobs", CHECK_EVERY)
+                .woken_by_changes(self.peers.discovery.changes());
+        while worker.next_round().await {
             let current = self.announcement();
             // A node that has never offered a job announces nothing, and only answers the announcements of others.
             if current != announced && (version > 0 || !current.offers.is_empty()) {
@@ -111,10 +112,8 @@ impl JobOffers {
             let exchanges: Vec<_> =
                 members.iter().map(|member| self.exchange(member, &announced, version)).collect();
             futures_util::stream::iter(exchanges).buffer_unordered(EXCHANGED_AT_ONCE).count().await;
-            let clock = &self.peers.runtime.clock;
-            clock.sleep(CHECK_EVERY / 5).await;
-            // Start the next round when the membership changes or the timeout expires.
-            let _ = timeout(&**clock, CHECK_EVERY, changes.changed()).await;
+            // Bounds the rounds while members come and go.
+            self.peers.runtime.clock.sleep(CHECK_EVERY / 5).await;
         }
     }
 

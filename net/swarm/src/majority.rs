@@ -21,7 +21,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_peers::wire::{Change, Hint, position};
 use dockless_peers::{LOOKUP_ANSWER_MAX, PeerError, Peers, Request, Response, label, post};
 use dockless_registry::{Attempt, Error, NamesError, Vote};
-use dockless_runtime::{Backoff, timeout};
+use dockless_runtime::{Backoff, Worker, timeout};
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
@@ -430,9 +430,13 @@ impl Majority {
 
     /// Releases the votes of attempts whose end this node has missed, until it leaves the swarm.
     pub(crate) async fn keep_releasing(self: Arc<Self>) {
-        loop {
-            self.peers.runtime.clock.sleep(RELEASED_EVERY).await;
-            for vote in self.peers.tags.votes().unwrap_or_default() {
+        let mut worker =
+            Worker::every(&self.peers.runtime, "releasing votes for immutable tags", RELEASED_EVERY)
+                .first_after(RELEASED_EVERY);
+        while worker.next_round().await {
+            let votes = self.peers.tags.votes();
+            worker.record(&votes);
+            for vote in votes.unwrap_or_default() {
                 if let Err(error) = self.release_ended(&vote).await {
                     tracing::debug!(repository = %vote.repository, tag = %vote.tag, %error, "releasing a vote failed; retrying later");
                 }

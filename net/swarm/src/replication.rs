@@ -40,7 +40,7 @@ use dockless_peers::wire::position;
 use dockless_peers::{LocalReplicas as _, Locator, LookupRequest, Members, Peers, Sessions, State, label};
 use dockless_registry::Error;
 use dockless_runtime::metric::Counter;
-use dockless_runtime::{Backoff, timeout};
+use dockless_runtime::{Backoff, Worker};
 use dockless_transport::Member;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -70,8 +70,10 @@ const PASSED_ON_AFTER: Duration = Duration::from_secs(1);
 /// How often a replica holder confirms everything again, because files can get lost.
 const CONFIRMED_EVERY: Duration = Duration::from_secs(6 * 3600);
 
-/// How often saving the expiries and the spread repositories is retried.
+/// How often the expiries and the spread repositories are checked for changes that nobody has announced.
 const SAVED_EVERY: Duration = Duration::from_secs(30);
+/// The retries of a failed save. They are frequent, so that the problem ends soon after a full disk has room again.
+const SAVE_RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(5));
 /// How long changes of the expiries and the spread repositories are collected for one write.
 const SAVED_AFTER: Duration = Duration::from_secs(1);
 
@@ -132,34 +134,25 @@ impl Replication {
 
     /// Saves the expiries and the spread repositories when they change, until the node leaves the swarm.
     async fn save_changes(self: Arc<Self>) {
-        let clock = &*self.peers.runtime.clock;
         let mut saved_expiries = self.expiries.lock().clone();
         let mut saved_spread = self.state.spread.lock().clone();
         if let Ok(view) = self.peers.registry.stored().view() {
             self.state.spread.lock().retain(|name| view.repository_exists(name).unwrap_or(true));
         }
-        loop {
+        let mut worker = Worker::every(&self.peers.runtime, "saving the state of replication", SAVED_EVERY)
+            .debounced(SAVED_AFTER)
+            .retrying(SAVE_RETRY);
+        while worker.next_round_or(self.state_changed.notified()).await {
+            let mut result = Ok(());
             let expiries = self.expiries.lock().clone();
             if expiries != saved_expiries {
-                match self.files.save("expiries", &expiries).await {
-                    Ok(()) => saved_expiries = expiries,
-                    Err(error) => {
-                        tracing::warn!(%error, "saving the expiry times of replicas failed; retrying")
-                    }
-                }
+                result = self.files.save("expiries", &expiries).await.map(|()| saved_expiries = expiries);
             }
             let spread = self.state.spread.lock().clone();
             if spread != saved_spread {
-                match self.files.save("spread", &spread).await {
-                    Ok(()) => saved_spread = spread,
-                    Err(error) => {
-                        tracing::warn!(%error, "saving the list of spread repositories failed; retrying")
-                    }
-                }
+                result = result.and(self.files.save("spread", &spread).await.map(|()| saved_spread = spread));
             }
-            // Start the next round when the state changes or the timeout expires.
-            let _ = timeout(clock, SAVED_EVERY, self.state_changed.notified()).await;
-            clock.sleep(SAVED_AFTER).await;
+            worker.record(&result);
         }
     }
 
@@ -167,10 +160,11 @@ impl Replication {
     async fn maintain_replicas(self: Arc<Self>) {
         let clock = &*self.peers.runtime.clock;
         let mut progress = self.state.progress.subscribe();
-        let mut membership = self.peers.discovery.changes();
         let mut sessions = Sessions::default();
         let mut listed_at = clock.monotonic();
-        loop {
+        let mut worker = Worker::every(&self.peers.runtime, "replicating changed repositories", CHECK_EVERY)
+            .woken_by_changes(self.peers.discovery.changes());
+        while worker.next_round_or(progress.changed()).await {
             self.peers.forget_departed();
             let members = self.locator.present();
             let now = clock.monotonic();
@@ -185,18 +179,11 @@ impl Replication {
             if lists_all {
                 listed_at = now;
             }
-            if let Err(error) = self.track_changes(lists_all) {
-                tracing::warn!(%error, "reading the changed repositories from the ledger failed; their replication is delayed");
-            }
+            worker.record(&self.track_changes(lists_all));
             let next_due = || self.state.tracker.lock().next_due(now);
             while let Some(repository) = next_due() {
                 self.replicate(&repository, &members);
                 tokio::task::yield_now().await;
-            }
-            tokio::select! {
-                _ = progress.changed() => {}
-                _ = membership.changed() => {}
-                () = clock.sleep(CHECK_EVERY) => {}
             }
         }
     }

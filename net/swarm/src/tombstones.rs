@@ -21,6 +21,7 @@ use dockless_overlay::table::MEMBERS_MAX;
 use dockless_peers::wire::{Change, Hint};
 use dockless_peers::{PeerError, Peers, Request, Response, label, post};
 use dockless_registry::Error;
+use dockless_runtime::Worker;
 use dockless_transport::Member;
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -77,15 +78,21 @@ enum Obstacle {
 
 /// Removes old tombstones until the node leaves the swarm.
 pub(crate) async fn keep_removing(peers: Arc<Peers>) {
-    let clock = &peers.runtime.clock;
-    clock.sleep(FIRST_SEARCH_AFTER).await;
-    loop {
-        if let Err(obstacle) = Box::pin(remove_old(&peers)).await {
-            tracing::warn!(
-                "the records of deletions older than 90 days are kept until all members have them: {obstacle}"
-            );
-        }
-        clock.sleep(SEARCH_EVERY).await;
+    let mut worker = Worker::every(&peers.runtime, "removing the records of old deletions", SEARCH_EVERY)
+        .first_after(FIRST_SEARCH_AFTER);
+    while worker.next_round().await {
+        let result = match Box::pin(remove_old(&peers)).await {
+            Ok(()) => Ok(()),
+            Err(Obstacle::Registry(error)) => Err(error),
+            // Waiting for other members is no failure of this node.
+            Err(obstacle) => {
+                tracing::warn!(
+                    "the records of deletions older than 90 days are kept until all members have them: {obstacle}"
+                );
+                Ok(())
+            }
+        };
+        worker.record(&result);
     }
 }
 

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use dockless_meta::NodeId;
-use dockless_oci::hex;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ED25519, SerialNumber,

@@ -12,7 +12,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use dockless_meta::NodeId;
-use dockless_oci::hex;
 
 pub(crate) use self::handshake::GuestAcceptor;
 pub use self::handshake::GuestStream;
@@ -75,7 +74,7 @@ impl fmt::Display for GuestToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = [self.secret.0, self.issuer.0].concat();
         let digits = hex::encode(&keys);
-        let check = hex::encode(&checksum(&keys));
+        let check = hex::encode(checksum(&keys));
         write!(f, "{GUEST_PREFIX}{digits}{check}@{}", self.addresses.join(","))
     }
 }
@@ -88,7 +87,7 @@ impl FromStr for GuestToken {
         let damaged = TokenError::Damaged(TokenKind::Swarm);
         let rest = last_word(text).strip_prefix(GUEST_PREFIX).ok_or(TokenError::Unknown(TokenKind::Swarm))?;
         let (digits, addresses) = rest.split_once('@').unwrap_or((rest, ""));
-        let bytes = hex::decode(&digits.to_ascii_lowercase()).ok_or(damaged)?;
+        let bytes = hex::decode(digits).map_err(|_| damaged)?;
         let (secret, rest) = bytes.split_first_chunk::<SECRET_BYTES>().ok_or(damaged)?;
         let (issuer, check) = rest.split_first_chunk::<32>().ok_or(damaged)?;
         if *check != checksum(&[*secret, *issuer].concat()) {

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use dockless_oci::{Digest, hex};
+use dockless_oci::Digest;
 
 use crate::secret::{SECRET_BYTES, Secret};
 
@@ -143,7 +143,7 @@ impl<const IS_CLUSTER: bool> FromStr for JoinToken<IS_CLUSTER> {
         let rest = text.strip_prefix(Self::KIND.prefix()).ok_or(TokenError::Unknown(Self::KIND))?;
         let (digits, addresses) = rest.split_once('@').unwrap_or((rest, ""));
         let damaged = TokenError::Damaged(Self::KIND);
-        let bytes = hex::decode(&digits.to_ascii_lowercase()).ok_or(damaged)?;
+        let bytes = hex::decode(digits).map_err(|_| damaged)?;
         let (secret, check) = bytes.split_first_chunk::<SECRET_BYTES>().ok_or(damaged)?;
         if *check != checksum(secret) {
             return Err(damaged);

@@ -13,7 +13,7 @@ use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::{Claim, Findings, Neighbour, Position, Purpose};
 use dockless_registry::Error;
-use dockless_runtime::Lru;
+use dockless_runtime::{Lru, Worker};
 use dockless_transport::Member;
 use futures_util::stream::{self, StreamExt as _};
 use parking_lot::Mutex;
@@ -257,7 +257,8 @@ impl Locator {
         let clock = &self.peers.runtime.clock;
         let mut sessions = Sessions::default();
         let mut listed_at = None;
-        loop {
+        let mut worker = Worker::every(&self.peers.runtime, "registering repositories", CHECK_EVERY);
+        while worker.next_round().await {
             let now = clock.monotonic();
             let begun_ms = clock.unix_ms();
             let changed_members = sessions
@@ -300,7 +301,6 @@ impl Locator {
             if !sessions.is_empty() {
                 self.peers.statuses.note_registered(begun_ms);
             }
-            clock.sleep(CHECK_EVERY).await;
         }
     }
 
@@ -325,7 +325,8 @@ impl Locator {
         let clock = &self.peers.runtime.clock;
         let mut before = self.neighbours();
         let mut swept_at = clock.monotonic();
-        loop {
+        let mut worker = Worker::every(&self.peers.runtime, "keeping the directory", CHECK_EVERY);
+        while worker.next_round().await {
             self.forget_silence();
             self.peers.update_status();
             let after = self.neighbours();
@@ -339,7 +340,6 @@ impl Locator {
                 self.watch_replica_holders(&after);
             }
             before = after;
-            clock.sleep(CHECK_EVERY).await;
         }
     }
 

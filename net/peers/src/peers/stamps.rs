@@ -18,7 +18,7 @@ use std::time::Duration;
 use dockless_meta::{NameChange, NewStamp, NodeId, Restamp};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_registry::Error;
-use dockless_runtime::UnixTime;
+use dockless_runtime::{UnixTime, Worker};
 use dockless_transport::Member;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -76,23 +76,24 @@ impl Peers {
     /// Regularly corrects stamps that are in the future, until the node leaves the swarm.
     pub async fn keep_correcting_stamps(self: Arc<Self>) {
         let mut waits = 0;
-        loop {
-            self.runtime.clock.sleep(CHECK_EVERY).await;
+        let mut worker = Worker::every(&self.runtime, "correcting timestamps in the future", CHECK_EVERY)
+            .first_after(CHECK_EVERY);
+        while worker.next_round().await {
             let latest_ms = self.stamps.latest_ms.load(Ordering::SeqCst);
             let Some(limit) = self.confirmed_limit().filter(|limit| UnixTime::from_ms(latest_ms) > *limit)
             else {
                 waits = 0;
+                worker.record(&Ok::<_, Error>(()));
                 continue;
             };
             // Reset the bound. `correct_stamps` rebuilds it while it scans the ledger.
             self.stamps.latest_ms.store(0, Ordering::SeqCst);
-            match self.clone().correct_stamps(limit.as_ms(), waits < WAITS_MAX).await {
+            let corrected = self.clone().correct_stamps(limit.as_ms(), waits < WAITS_MAX).await;
+            worker.record(&corrected);
+            match corrected {
                 Ok(0) => waits += 1,
                 Ok(_) => waits = 0,
-                Err(error) => {
-                    tracing::debug!(%error, "correcting timestamps in the future failed; retrying");
-                    self.stamps.note(latest_ms);
-                }
+                Err(_) => self.stamps.note(latest_ms),
             }
         }
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dockless_meta::{NameChange, NodeId};
-use dockless_oci::{Digest, Reference, RepositoryName, hex};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
 use dockless_peers::ledger::blobs_in;
 use dockless_peers::wire::Summary;
@@ -64,7 +64,7 @@ impl Differences {
 
     /// Parses the value of [`Differences::parameter`].
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let bytes = hex::decode(text).filter(|bytes| (1..=BUCKETS_MAX / 8).contains(&bytes.len()))?;
+        let bytes = hex::decode(text).ok().filter(|bytes| (1..=BUCKETS_MAX / 8).contains(&bytes.len()))?;
         Some(Self(bytes.iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1 == 1)).collect()))
     }
 }

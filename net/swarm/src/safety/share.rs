@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use dockless_meta::NodeId;
 use dockless_overlay::ASKED_MAX;
 use dockless_peers::{JOINED_WITHIN, Request, Response};
-use dockless_runtime::Lru;
+use dockless_runtime::{Lru, Worker};
 use dockless_transport::Member;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -91,8 +91,14 @@ impl Safety {
     async fn plan_for(self: Arc<Self>, newcomer: Member, is_planned: Arc<AtomicBool>) {
         self.heartbeats.call(self.partners()).await;
         self.forget_replaced().await;
-        while self.replication.refill(&newcomer).is_err() {
-            self.peers.runtime.clock.sleep(HEARTBEAT_EVERY).await;
+        let mut worker =
+            Worker::every(&self.peers.runtime, "planning the replicas of a new member", HEARTBEAT_EVERY);
+        while worker.next_round().await {
+            let planned = self.replication.refill(&newcomer);
+            worker.record(&planned);
+            if planned.is_ok() {
+                break;
+            }
         }
         is_planned.store(true, Ordering::SeqCst);
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use dockless_meta::{NodeId, SIGNATURE_BYTES};
-use dockless_oci::{Digest, hex};
+use dockless_oci::Digest;
 
 use super::Issuer;
 use crate::identity::verify;
@@ -51,7 +51,7 @@ impl Permit {
             holder: words.next()?.parse().ok()?,
             digest: Digest::parse(words.next()?).ok()?,
             expires_ms: words.next()?.parse().ok()?,
-            signature: hex::decode(words.next()?)?.try_into().ok()?,
+            signature: hex::decode(words.next()?).ok()?.try_into().ok()?,
         })
     }
 
@@ -70,6 +70,6 @@ impl Permit {
 
 impl fmt::Display for Permit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {} {}", self.holder, self.digest, self.expires_ms, hex::encode(&self.signature))
+        write!(f, "{} {} {} {}", self.holder, self.digest, self.expires_ms, hex::encode(self.signature))
     }
 }
