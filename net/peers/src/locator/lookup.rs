@@ -120,7 +120,7 @@ impl Locator {
         let claim = if purpose == Purpose::Change { Some(Claim::Original) } else { self.claim(repository) };
         let known = self.directory_members();
         let closest_checksum = checksum(key, &known);
-        let (mut lookup, avoided) = self.begin_lookup(subject, claim, known).await;
+        let (mut lookup, avoided) = self.begin_lookup(subject, claim, known);
         let parameters = self.parameters(subject, (!lookup.needs_hints()).then_some(closest_checksum));
         let is_unknown = purpose == Purpose::Read && !ledger::knows(&self.peers.registry, repository, names);
         // Without replication, each holder may have names that the others lack.
@@ -233,7 +233,7 @@ impl Locator {
 
     /// Creates the lookup, with this node's own directory entry as the first reply. Also returns the members that the
     /// lookup avoids because they are silent or lost.
-    async fn begin_lookup(
+    fn begin_lookup(
         &self,
         subject: LookupRequest<'_>,
         claim: Option<Claim>,
