@@ -30,7 +30,7 @@ use dockless_runtime::{Clock as _, Runtime};
 use dockless_store::blob_path;
 use dockless_testkit::command::on;
 use dockless_testkit::machine::Kind;
-use dockless_testkit::machine::swarm::{connected, machine, meet, member, swarm_of};
+use dockless_testkit::machine::swarm::{connected, machine, member, swarm_of};
 use dockless_testkit::process::{Options, free_port};
 use dockless_testkit::wait::{eventually, let_pass, until};
 use dockless_testkit::{Client, Image, ImageBuilder, Machine, Process, admin, pull};
