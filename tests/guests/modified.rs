@@ -122,9 +122,14 @@ impl ModifiedGuest {
     async fn gets(&self, guest: &NodeId, digest: &Digest) -> [bool; 2] {
         let whole = format!("GET /peer/v1/blobs/{digest}?repository=cluster/alice/app");
         let mut stream = self.discovery.connect(guest).await.unwrap();
-        stream.write_all(format!("PIECES/1 {digest} cluster/alice/app asks\n").as_bytes()).await.unwrap();
+        stream.write_all(b"PIECES/1 link\n").await.unwrap();
         stream.flush().await.unwrap();
-        let in_pieces = read_until(&mut stream, "\n").await.is_ok_and(|line| line.starts_with("ok"));
+        assert_eq!(read_until(&mut stream, "\n").await.unwrap(), "ok link\n");
+        let open = Control::Open(format!("{digest} cluster/alice/app chain"));
+        stream.write_all(&[Control::Channel(1).encode(), open.encode()].concat()).await.unwrap();
+        stream.flush().await.unwrap();
+        assert_eq!(read_control(&mut stream).await.unwrap().1, Some(Control::Channel(1)));
+        let in_pieces = matches!(read_control(&mut stream).await.unwrap().1, Some(Control::Accept { .. }));
         [self.ask_guest(guest, &whole, "").await == 200, in_pieces]
     }
 }
@@ -135,6 +140,15 @@ async fn read_until(stream: &mut PeerStream, end: &str) -> io::Result<String> {
         text.push(stream.read_u8().await?);
     }
     Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// The type of the next message on a link, and the message if it is about a channel.
+async fn read_control(stream: &mut PeerStream) -> io::Result<(u8, Option<Control>)> {
+    let mut header = [0; HEADER_BYTES];
+    stream.read_exact(&mut header).await?;
+    let mut rest = vec![0; message_length(header).unwrap()];
+    stream.read_exact(&mut rest).await?;
+    Ok((header[0], Control::decode(header[0], &rest).unwrap()))
 }
 
 /// Claims to have every blob, without a permit.
@@ -171,19 +185,14 @@ async fn ask_for_pieces(mut stream: PeerStream, received: &Mutex<Received>) -> i
     let all = PieceSet::full(usize::try_from(size.div_ceil(dockless_store::piece_bytes(size))).unwrap());
     let mut channel = 0;
     loop {
-        let mut header = [0; HEADER_BYTES];
-        stream.read_exact(&mut header).await?;
-        let mut rest = vec![0; message_length(header).unwrap()];
-        stream.read_exact(&mut rest).await?;
-        received.lock().unwrap().kinds.push(header[0]);
-        match Control::decode(header[0], &rest).unwrap() {
+        let (kind, control) = read_control(&mut stream).await?;
+        received.lock().unwrap().kinds.push(kind);
+        match control {
             Some(Control::Channel(number)) => channel = number,
             Some(Control::Open(line)) => {
                 received.lock().unwrap().text += &line;
                 stream.write_all(&Control::Channel(channel).encode()).await?;
-                stream
-                    .write_all(&Control::Accept { size, is_relay: false, knows_chains: false }.encode())
-                    .await?;
+                stream.write_all(&Control::Accept { size, is_relay: false }.encode()).await?;
                 stream
                     .write_all(&Message::Status(Status { lacks: all.clone(), inbound: 0, next: 0 }).encode())
                     .await?;

@@ -1,17 +1,18 @@
 //! A malicious member of a swarm with configurable responses.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dockless_pieces::{BLOCK_BYTES_MAX, HEADER_BYTES, Message, PieceSet, Status, message_length};
+use dockless_pieces::{BLOCK_BYTES_MAX, Control, HEADER_BYTES, Message, PieceSet, Status, message_length};
 use dockless_runtime::Runtime;
 use dockless_store::{piece_bytes, piece_length};
 use dockless_testkit::process::free_port;
 use dockless_testkit::wait::let_pass;
-use dockless_transport::{Discovery, IncomingStream, LookupCounters, NodeKey, Secret, Settings};
+use dockless_transport::{Discovery, IncomingStream, LookupCounters, NodeKey, PeerStream, Secret, Settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The response for a method and a path; `None` to never respond.
@@ -131,14 +132,9 @@ async fn answer(
         while !head.ends_with(b"\r\n\r\n") {
             head.push(connection.stream.read_u8().await?);
             if let Some(exchange) = &exchange
-                && head.starts_with(b"PIECES/1 ")
-                && head.ends_with(b"\n")
+                && head == b"PIECES/1 link\n"
             {
-                if head.ends_with(b" link\n") {
-                    // As an older member does.
-                    return connection.stream.write_all(b"no\n").await;
-                }
-                return send_pieces(&mut connection, exchange).await;
+                return serve_link(&mut connection.stream, exchange).await;
             }
         }
         let head = String::from_utf8_lossy(&head).into_owned();
@@ -165,39 +161,65 @@ async fn answer(
     }
 }
 
-/// Claims to have a layer, and sends what is no piece of it.
-async fn send_pieces(connection: &mut IncomingStream, (behaviour, size, sent): &Exchange) -> io::Result<()> {
-    connection.stream.write_all(format!("ok {size}\n").as_bytes()).await?;
-    let pieces = usize::try_from(size.div_ceil(piece_bytes(*size))).unwrap();
-    let status = Status { lacks: PieceSet::empty(pieces), inbound: 0, next: 0 };
-    connection.stream.write_all(&Message::Status(status).encode()).await?;
-    if matches!(behaviour, Pieces::Withheld) {
-        connection.stream.flush().await?;
-        return std::future::pending().await;
-    }
-    for piece in (0..pieces).rev() {
-        connection.stream.write_all(&Message::Begin(piece).encode()).await?;
-        let mut left = usize::try_from(piece_length(*size, piece)).unwrap();
-        while left > 0 {
-            let block = vec![7; left.min(BLOCK_BYTES_MAX)];
-            connection.stream.write_all(&Message::Block(block.clone().into()).encode()).await?;
-            connection.stream.flush().await?;
-            sent.fetch_add(block.len() as u64, Ordering::Relaxed);
-            left -= block.len();
-            if matches!(behaviour, Pieces::Stalled) {
-                return std::future::pending().await;
+/// Claims to have a layer on each channel that is opened, and sends what is no piece of it.
+async fn serve_link(stream: &mut PeerStream, exchange: &Exchange) -> io::Result<()> {
+    let (behaviour, size, _) = *exchange;
+    let pieces = usize::try_from(size.div_ceil(piece_bytes(size))).unwrap();
+    let mut unsent = HashMap::new();
+    let mut channel = 0;
+    stream.write_all(b"ok link\n").await?;
+    loop {
+        stream.flush().await?;
+        let mut header = [0; HEADER_BYTES];
+        stream.read_exact(&mut header).await?;
+        let mut rest = vec![0; message_length(header).map_err(io::Error::other)?];
+        stream.read_exact(&mut rest).await?;
+        let is_piece_due = match Control::decode(header[0], &rest).map_err(io::Error::other)? {
+            Some(Control::Channel(number)) => {
+                channel = number;
+                false
+            }
+            Some(Control::Open(_)) => {
+                let status = Status { lacks: PieceSet::empty(pieces), inbound: 0, next: 0 };
+                stream.write_all(&Control::Channel(channel).encode()).await?;
+                stream.write_all(&Control::Accept { size, is_relay: false }.encode()).await?;
+                stream.write_all(&Message::Status(status).encode()).await?;
+                unsent.insert(channel, 0..pieces);
+                !matches!(behaviour, Pieces::Withheld)
+            }
+            Some(_) => false,
+            // One piece at a time, as others do. More would only fill the buffers of the connection.
+            None => {
+                let message = Message::decode(header[0], rest.into(), pieces);
+                matches!((behaviour, message), (Pieces::Wrong, Ok(Message::Done(_) | Message::Cancel(_))))
+            }
+        };
+        if is_piece_due {
+            stream.write_all(&Control::Channel(channel).encode()).await?;
+            match unsent.get_mut(&channel).and_then(DoubleEndedIterator::next_back) {
+                Some(piece) => send_piece(stream, piece, exchange).await?,
+                None => stream.write_all(&Control::Close.encode()).await?,
             }
         }
-        // As others do. What it sent before that would only fill the buffers of the connection.
-        while !matches!(next_message(connection, pieces).await?, Message::Done(_) | Message::Cancel(_)) {}
     }
-    Ok(())
 }
 
-async fn next_message(connection: &mut IncomingStream, pieces: usize) -> io::Result<Message> {
-    let mut header = [0; HEADER_BYTES];
-    connection.stream.read_exact(&mut header).await?;
-    let mut rest = vec![0; message_length(header).map_err(io::Error::other)?];
-    connection.stream.read_exact(&mut rest).await?;
-    Message::decode(header[0], rest.into(), pieces).map_err(io::Error::other)
+async fn send_piece(
+    stream: &mut PeerStream,
+    piece: usize,
+    (behaviour, size, sent): &Exchange,
+) -> io::Result<()> {
+    stream.write_all(&Message::Begin(piece).encode()).await?;
+    let mut left = usize::try_from(piece_length(*size, piece)).unwrap();
+    while left > 0 {
+        let length = left.min(BLOCK_BYTES_MAX);
+        stream.write_all(&Message::Block(vec![7; length].into()).encode()).await?;
+        stream.flush().await?;
+        sent.fetch_add(length as u64, Ordering::Relaxed);
+        left -= length;
+        if matches!(behaviour, Pieces::Stalled) {
+            break;
+        }
+    }
+    Ok(())
 }

@@ -15,7 +15,6 @@ mod election;
 mod file;
 mod first;
 mod guests;
-pub(crate) mod handshake;
 mod interrupted;
 mod link;
 mod precedence;

@@ -3,8 +3,8 @@
 //! ```text
 //! type u8 | length of the rest u32 | rest        as for the other messages
 //! 9   channel  number u32           the following messages belong to this channel
-//! 10  open     text                 the digest of a blob, a blank, its repository, and perhaps ` chain`
-//! 11  accept   size u64 | flags u8  the answer to open; flag 1: the node is a relay; 2: it knows chains
+//! 10  open     text                 the digest of a blob, a blank, its repository, and ` chain`
+//! 11  accept   size u64 | flags u8  the answer to open; flag 1: the node is a relay; 2: always set
 //! 12  close    -                    refuses or ends the exchange
 //! ```
 //!
@@ -15,6 +15,9 @@ use crate::message::MessageError;
 
 /// The maximum length of the text that names a blob.
 const TEXT_BYTES_MAX: usize = 512;
+
+/// Only release 0.4.0 reads this flag, and forms no chain with a node that omits it.
+const KNOWS_CHAINS: u8 = 2;
 
 /// A message about a channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +33,6 @@ pub enum Control {
         /// The node has just received the blob itself. It is therefore asked before the nodes that had the blob from
         /// the beginning.
         is_relay: bool,
-        /// The node understands [`Message::Role`](crate::Message::Role).
-        knows_chains: bool,
     },
     /// Refuses or ends the exchange.
     Close,
@@ -50,8 +51,8 @@ impl Control {
         match self {
             Self::Channel(number) => framed(9, &number.to_be_bytes()),
             Self::Open(text) => framed(10, text.as_bytes()),
-            Self::Accept { size, is_relay, knows_chains } => {
-                let flags = u8::from(*is_relay) | u8::from(*knows_chains) << 1;
+            Self::Accept { size, is_relay } => {
+                let flags = u8::from(*is_relay) | KNOWS_CHAINS;
                 framed(11, &[&size.to_be_bytes()[..], &[flags]].concat())
             }
             Self::Close => framed(12, &[]),
@@ -68,7 +69,7 @@ impl Control {
             }
             (11, [size @ .., flags]) => {
                 let size = u64::from_be_bytes(size.try_into().map_err(|_| error)?);
-                Self::Accept { size, is_relay: flags & 1 != 0, knows_chains: flags & 2 != 0 }
+                Self::Accept { size, is_relay: flags & 1 != 0 }
             }
             (12, []) => Self::Close,
             (10..=12, _) => return Err(error),
@@ -87,10 +88,7 @@ mod tests {
         let golden: [(Control, &[u8]); 4] = [
             (Control::Channel(258), &[9, 0, 0, 0, 4, 0, 0, 1, 2]),
             (Control::Open("a b".to_owned()), b"\x0a\0\0\0\x03a b"),
-            (
-                Control::Accept { size: 7, is_relay: true, knows_chains: true },
-                &[11, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 7, 3],
-            ),
+            (Control::Accept { size: 7, is_relay: true }, &[11, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 7, 3]),
             (Control::Close, &[12, 0, 0, 0, 0]),
         ];
         for (message, bytes) in golden {

@@ -60,9 +60,9 @@ pub enum Message {
     /// The pieces that the sender of this message asks for. The request applies only to pieces that the sender still
     /// lacks.
     Asks(PieceSet),
-    /// The sender's role in the chain. Only for nodes that have said that they understand it.
+    /// The sender's role in the chain.
     Role(Role),
-    /// The sender has skipped its parent at this place, which lags. Only for nodes that understand roles.
+    /// The sender has skipped its parent at this place, which lags.
     Skip(Place),
 }
 

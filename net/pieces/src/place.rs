@@ -13,8 +13,7 @@ struct Scale {
     much_faster_by: u8,
 }
 
-/// The unit of places from trials, which is the unit of release 0.3.0. Here, "much faster" means 1.4 to 2.8 times as
-/// fast.
+/// The unit of places from trials. Here, "much faster" means 1.4 to 2.8 times as fast.
 const COARSE: Scale = Scale { steps_per_doubling: 2.0, faster_by: 1, much_faster_by: 2 };
 
 /// The unit of places from tickets. Here, "much faster" means about 1.5 times as fast.
@@ -92,7 +91,7 @@ impl Place {
 /// What a node tells its neighbours about its part in the chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// The node asks all its neighbours, like a node that does not support chains.
+    /// The node asks all its neighbours.
     #[default]
     Unplaced,
     /// The node asks only the nearest node before it.

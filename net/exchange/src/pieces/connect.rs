@@ -1,5 +1,5 @@
 //! The handshake that begins the exchange of a blob. It runs on a channel of the link, the connection that two members
-//! share for all blobs. A member of an older release needs a separate connection for each blob.
+//! share for all blobs.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -16,25 +16,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Mutex;
 
 use super::Pieces;
-use super::link::{Ends, Link, unshared_ends};
+use super::link::{Ends, Link};
 use super::session::Neighbour;
-use super::shared::{Abilities, SharedBlob};
-use crate::pieces::handshake::{self, WITHOUT_LINK_BYTES_MIN};
+use super::shared::SharedBlob;
 
 /// The first bytes of a connection for exchanges. No HTTP request begins like this.
 const INTRODUCTION: &[u8; 9] = b"PIECES/1 ";
 
-/// The rest of the first line of a connection that asks to become a link. Older members answer `no`.
+/// The rest of the first line, which asks for a link.
 const LINK: &str = "link";
 /// The answer that accepts a link.
 const LINK_ACCEPTED: &str = "ok link";
 
-/// The last word of the line `DIGEST REPOSITORY chain`, which opens a channel. Older members ignore the word.
-///
-/// It says that the sender supports chains, in which each node passes pieces on to the next node.
+/// The last word of the line `DIGEST REPOSITORY chain`, which opens a channel. Only release 0.4.0 reads it, and forms
+/// no chain with a member that omits it.
 const CHAIN: &str = "chain";
 
-/// The maximum length of the first line: a digest and the name of a repository.
+/// The maximum length of the first line and of its answer.
 const LINE_BYTES_MAX: usize = 512;
 
 /// The time limit for the first line and its answer.
@@ -44,20 +42,11 @@ pub(super) const INTRODUCED_WITHIN: Duration = Duration::from_secs(10);
 /// close a link on which a channel is being opened.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// How long a member is assumed not to support links. Then it is asked again, because it may have been upgraded.
-const WITHOUT_LINK_FOR: Duration = Duration::from_secs(60);
-
 /// The number of members whose links are remembered. It is enough for the exchanges of many images.
 const LINKS_MAX: usize = 1_024;
 
 /// The links that this node has opened. A member's entry is locked while this node connects to that member.
-pub(super) struct Links(Lru<NodeId, Arc<Mutex<Option<LinkState>>>>);
-
-enum LinkState {
-    Opened(Arc<Link>),
-    /// The member refused a link at the given monotonic time.
-    Unsupported(Duration),
-}
+pub(super) struct Links(Lru<NodeId, Arc<Mutex<Option<Arc<Link>>>>>);
 
 impl Links {
     pub(super) fn new() -> Self {
@@ -79,10 +68,7 @@ impl Pieces {
             guest.until_permit_is_shown(node, &blob.digest).await;
         }
         let link = timeout(clock, INTRODUCED_WITHIN, self.link_to(node)).await;
-        let Some(link) = link.map_err(|_| ErrorKind::TimedOut)?? else {
-            let opened = timeout(clock, INTRODUCED_WITHIN, self.open_connection(blob, node)).await;
-            return opened.map_err(|_| ErrorKind::TimedOut)?;
-        };
+        let Some(link) = link.map_err(|_| ErrorKind::TimedOut)?? else { return Ok(None) };
         timeout(clock, INTRODUCED_WITHIN, open_channel(&link, blob, self.peers.public_name(&blob.repository)))
             .await
             .unwrap_or_else(|_| {
@@ -92,47 +78,20 @@ impl Pieces {
             })
     }
 
-    /// The link to a member, opened if necessary; `None` if the member's release has no links.
+    /// The link to a member, opened if necessary; `None` if the member refuses it.
     async fn link_to(self: &Arc<Self>, node: &NodeId) -> io::Result<Option<Arc<Link>>> {
-        let state = self.links.0.get_or_insert_with(node, 0, Arc::default);
-        let mut state = state.lock().await;
-        let now = self.peers.runtime.clock.monotonic();
-        match &*state {
-            Some(LinkState::Opened(link)) if !link.is_closed() => return Ok(Some(link.clone())),
-            Some(LinkState::Unsupported(at)) if now < *at + WITHOUT_LINK_FOR => return Ok(None),
-            _ => {}
+        let opened = self.links.0.get_or_insert_with(node, 0, Arc::default);
+        let mut opened = opened.lock().await;
+        if opened.as_ref().is_none_or(|link| link.is_closed()) {
+            let mut stream = self.limited(self.peers.discovery.connect(node).await?);
+            stream.write_all(&[INTRODUCTION, LINK.as_bytes(), b"\n"].concat()).await?;
+            stream.flush().await?;
+            if read_line(&mut stream).await? != LINK_ACCEPTED {
+                return Ok(None);
+            }
+            *opened = Some(self.run_link(*node, stream, IDLE_MAX));
         }
-        let (stream, answer) = self.introduce(node, LINK).await?;
-        if answer != LINK_ACCEPTED {
-            *state = Some(LinkState::Unsupported(now));
-            return Ok(None);
-        }
-        let link = self.run_link(*node, stream, IDLE_MAX);
-        *state = Some(LinkState::Opened(link.clone()));
-        Ok(Some(link))
-    }
-
-    /// Begins an exchange on a separate connection, for a member without links.
-    async fn open_connection(&self, blob: &SharedBlob, node: &NodeId) -> io::Result<Option<Neighbour>> {
-        if blob.size < WITHOUT_LINK_BYTES_MIN || self.peers.guest.is_some() {
-            return Ok(None);
-        }
-        let line = handshake::first_line(&blob.digest, &blob.repository);
-        let (stream, answer) = self.introduce(node, &line).await?;
-        if !handshake::is_accepted(&answer, blob.size) {
-            return Ok(None);
-        }
-        let abilities = if handshake::has_asks(&answer) { Abilities::Asks } else { Abilities::Basic };
-        Ok(Some(Neighbour { ends: unshared_ends(stream), abilities }))
-    }
-
-    /// Connects to a member and sends the first line. Returns the connection and the member's answer.
-    async fn introduce(&self, node: &NodeId, line: &str) -> io::Result<(PeerStream, String)> {
-        let mut stream = self.limited(self.peers.discovery.connect(node).await?);
-        stream.write_all(&[INTRODUCTION, line.as_bytes(), b"\n"].concat()).await?;
-        stream.flush().await?;
-        let answer = read_line(&mut stream).await?;
-        Ok((stream, answer))
+        Ok(opened.clone())
     }
 
     /// Makes a link of a connection, and spawns the task that does its I/O.
@@ -186,17 +145,12 @@ impl Pieces {
     async fn accept_connection(self: &Arc<Self>, node: NodeId, mut stream: PeerStream) -> io::Result<()> {
         let line = timeout(&*self.peers.runtime.clock, INTRODUCED_WITHIN, read_line(&mut stream)).await;
         let line = line.map_err(|_| io::Error::from(ErrorKind::TimedOut))??;
-        if line == LINK {
-            stream.write_all(format!("{LINK_ACCEPTED}\n").as_bytes()).await?;
-            stream.flush().await?;
-            self.run_link(node, stream, 2 * IDLE_MAX);
-            return Ok(());
+        if line != LINK {
+            return stream.write_all(b"no\n").await;
         }
-        let Some(blob) = self.named_blob(&node, &line).await else { return stream.write_all(b"no\n").await };
-        let abilities = if handshake::has_asks(&line) { Abilities::Asks } else { Abilities::Basic };
-        stream.write_all(handshake::acceptance(&line, blob.size).as_bytes()).await?;
+        stream.write_all(format!("{LINK_ACCEPTED}\n").as_bytes()).await?;
         stream.flush().await?;
-        blob.exchange_with(self, node, node, Neighbour { ends: unshared_ends(stream), abilities }).await;
+        self.run_link(node, stream, 2 * IDLE_MAX);
         Ok(())
     }
 
@@ -204,13 +158,11 @@ impl Pieces {
     async fn accept_channel(self: Arc<Self>, node: NodeId, line: String, mut ends: Ends) {
         let Some(blob) = self.named_blob(&node, &line).await else { return };
         let is_relay = self.is_relay(&blob.digest);
-        let accept = Control::Accept { size: blob.size, is_relay, knows_chains: true };
+        let accept = Control::Accept { size: blob.size, is_relay };
         if ends.output.write(&mut accept.encode()).await.is_ok() {
-            let knows_chains = line.split(' ').nth(2) == Some(CHAIN);
             // Treat the opening member as a relay, a node that passes on what it receives: it is downloading the blob
             // itself.
-            let abilities = Abilities::Link { is_relay: true, knows_chains };
-            blob.exchange_with(&self, node, node, Neighbour { ends, abilities }).await;
+            blob.exchange_with(&self, node, node, Neighbour { ends, is_relay: true }).await;
         }
     }
 
@@ -239,9 +191,8 @@ async fn open_channel(
     output.write(&mut Control::Open(format!("{} {repository} {CHAIN}", blob.digest)).encode()).await?;
     let Ok((kind, rest)) = input.next().await else { return refused() };
     match Control::decode(kind, &rest) {
-        Ok(Some(Control::Accept { size, is_relay, knows_chains })) if size == blob.size => {
-            let abilities = Abilities::Link { is_relay, knows_chains };
-            Ok(Some(Neighbour { ends: Ends { input, output }, abilities }))
+        Ok(Some(Control::Accept { size, is_relay })) if size == blob.size => {
+            Ok(Some(Neighbour { ends: Ends { input, output }, is_relay }))
         }
         _ => Ok(None),
     }

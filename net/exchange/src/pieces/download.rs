@@ -25,10 +25,12 @@ use tokio::sync::watch;
 use super::Pieces;
 use super::file::PieceFile;
 use super::shared::SharedBlob;
-use crate::pieces::handshake::WITHOUT_LINK_BYTES_MIN;
 
 /// The number of members to connect to. More would not make an exchange faster.
 const NEIGHBOURS: usize = 16;
+
+/// HTTP delivers a smaller blob before other members could offer its pieces.
+const SMALL_BELOW_BYTES: u64 = 4 << 20;
 
 /// After this time without a new piece, the download falls back to a single member, unless bytes arrive steadily.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
@@ -277,9 +279,9 @@ impl PieceDownload {
     }
 
     /// Whether to fall back to HTTP: the holder refuses the exchange, and no other member is connected. A small blob
-    /// does not wait for other members, because HTTP delivers it before they could offer pieces.
+    /// does not wait for other members.
     fn needs_http(&self) -> bool {
-        let is_small = self.blob.size < WITHOUT_LINK_BYTES_MIN;
+        let is_small = self.blob.size < SMALL_BELOW_BYTES;
         self.is_refused.load(Ordering::Relaxed) && (is_small || self.is_alone())
     }
 

@@ -103,12 +103,10 @@ impl FetcherElection {
                 return Some(self.winners.lock().elect(digest, own_id, failed, clock.monotonic()));
             }
             let asking = peers.client.ask(&arbiter, request(Method::POST, &path, Bytes::new()), ANSWER_MAX);
-            match peers.unless_silent(&arbiter, Asked::Content, SILENT_AFTER, Box::pin(asking)).await {
-                Ok(Some((_, body))) => return serde_json::from_slice::<String>(&body).ok()?.parse().ok(),
-                // The arbiter runs release 0.3.0, which has no elections. In that release, the closest agent (the
-                // arbiter) fetches.
-                Ok(None) if failed.is_none() => return Some(arbiter),
-                Ok(None) | Err(_) => {}
+            if let Ok(Some((_, body))) =
+                peers.unless_silent(&arbiter, Asked::Content, SILENT_AFTER, Box::pin(asking)).await
+            {
+                return serde_json::from_slice::<String>(&body).ok()?.parse().ok();
             }
         }
         None

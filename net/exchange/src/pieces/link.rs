@@ -57,20 +57,10 @@ pub(super) struct Ends {
 }
 
 /// The receiving end of an exchange.
-pub(super) enum Input {
-    /// A separate connection, with a member of an older release that has no links.
-    Stream(ReadHalf<PeerStream>),
-    Channel(mpsc::Receiver<Frame>),
-}
+pub(super) struct Input(mpsc::Receiver<Frame>);
 
-/// The sending end of an exchange.
-pub(super) enum Output {
-    Stream(WriteHalf<PeerStream>),
-    Channel(Channel),
-}
-
-/// A handle to a channel. Dropping the handle closes the channel.
-pub(super) struct Channel {
+/// The sending end of an exchange. Dropping it closes the channel.
+pub(super) struct Output {
     link: Arc<Link>,
     number: u32,
 }
@@ -108,10 +98,7 @@ impl Link {
         }
         let (sender, received) = mpsc::channel(RECEIVED_MAX);
         channels.insert(number, sender);
-        Some(Ends {
-            input: Input::Channel(received),
-            output: Output::Channel(Channel { link: self.clone(), number }),
-        })
+        Some(Ends { input: Input(received), output: Output { link: self.clone(), number } })
     }
 
     fn send_close(&self, channel: u32) {
@@ -214,7 +201,7 @@ impl Drop for CloseOnDrop<'_> {
     }
 }
 
-impl Drop for Channel {
+impl Drop for Output {
     fn drop(&mut self) {
         if self.link.channels.lock().remove(&self.number).is_some() {
             self.link.send_close(self.number);
@@ -222,19 +209,10 @@ impl Drop for Channel {
     }
 }
 
-/// The ends of an exchange that has a connection of its own.
-pub(super) fn unshared_ends(stream: PeerStream) -> Ends {
-    let (read, write) = tokio::io::split(stream);
-    Ends { input: Input::Stream(read), output: Output::Stream(write) }
-}
-
 impl Input {
     /// The next message.
     pub(super) async fn next(&mut self) -> io::Result<Frame> {
-        match self {
-            Self::Stream(read) => read_frame(read).await,
-            Self::Channel(received) => Ok(received.recv().await.ok_or(ErrorKind::UnexpectedEof)?),
-        }
+        Ok(self.0.recv().await.ok_or(ErrorKind::UnexpectedEof)?)
     }
 }
 
@@ -245,19 +223,11 @@ impl Output {
         if bytes.is_empty() {
             return Ok(());
         }
-        match self {
-            Self::Stream(write) => {
-                write.write_all(bytes).await?;
-                write.flush().await?;
-            }
-            Self::Channel(Channel { link, number }) => {
-                let (written, buffer) = oneshot::channel();
-                let outgoing =
-                    Outgoing { channel: *number, bytes: std::mem::take(bytes), written: Some(written) };
-                link.outgoing.send(outgoing).await.map_err(|_| ErrorKind::BrokenPipe)?;
-                *bytes = buffer.await.map_err(|_| ErrorKind::BrokenPipe)?;
-            }
-        }
+        let (written, buffer) = oneshot::channel();
+        let outgoing =
+            Outgoing { channel: self.number, bytes: std::mem::take(bytes), written: Some(written) };
+        self.link.outgoing.send(outgoing).await.map_err(|_| ErrorKind::BrokenPipe)?;
+        *bytes = buffer.await.map_err(|_| ErrorKind::BrokenPipe)?;
         bytes.clear();
         // Shrink the buffer, because a message with a list of piece hashes can be large.
         bytes.shrink_to(BLOCK_BYTES_MAX);

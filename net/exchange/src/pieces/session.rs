@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use super::Pieces;
 use super::link::{Ends, Input, Output};
-use super::shared::{Abilities, Command, Joined, SharedBlob};
+use super::shared::{Command, Joined, SharedBlob};
 
 /// How long a member may pause in the middle of a piece.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -42,7 +42,8 @@ const SENT_BYTES: usize = BLOCK_BYTES_MAX - HEADER_BYTES - Control::CHANNEL_BYTE
 /// Another member that has agreed to an exchange.
 pub(super) struct Neighbour {
     pub(super) ends: Ends,
-    pub(super) abilities: Abilities,
+    /// Whether it has just received the blob itself. It is then asked for pieces before the original sources are.
+    pub(super) is_relay: bool,
 }
 
 /// One end of a connection.
@@ -84,9 +85,9 @@ impl SharedBlob {
         pieces: &Arc<Pieces>,
         node: NodeId,
         initiator: NodeId,
-        Neighbour { ends: Ends { input, output }, abilities }: Neighbour,
+        Neighbour { ends: Ends { input, output }, is_relay }: Neighbour,
     ) {
-        let Some((joined, commands, freed_slots)) = self.join(node, initiator, abilities) else { return };
+        let Some((joined, commands, freed_slots)) = self.join(node, initiator, is_relay) else { return };
         (0..freed_slots).for_each(|_| pieces.uploads.lock().ended());
         let connection = Connection {
             pieces: pieces.clone(),

@@ -29,27 +29,6 @@ const COMMANDS_MAX: usize = 1_024;
 /// How long a piece waits for a list to verify it with.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// What another member understands.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Abilities {
-    /// The member may send any piece that is missing.
-    Basic,
-    /// The member understands which pieces it is asked for.
-    Asks,
-    /// The member uses a link, one connection for all blobs. It always says which pieces it asks for, and gets no piece
-    /// before it has asked.
-    ///
-    /// A relay is a member that has just received the blob itself. This node avoids asking an original source of the
-    /// blob for pieces, but asks a relay freely.
-    Link { is_relay: bool, knows_chains: bool },
-}
-
-impl Abilities {
-    fn knows_chains(self) -> bool {
-        matches!(self, Self::Link { knows_chains: true, .. })
-    }
-}
-
 /// A blob that this node exchanges with others.
 pub(crate) struct SharedBlob {
     pub(super) digest: Digest,
@@ -107,7 +86,6 @@ struct Session {
     unconfirmed: usize,
     /// The node that opened the connection.
     initiator: NodeId,
-    abilities: Abilities,
     /// This node's role in the chain of nodes, as last sent to the other node.
     sent_role: Role,
     /// How many states of the chain list were sent to the node.
@@ -375,7 +353,7 @@ impl SharedBlob {
         &self,
         node: NodeId,
         initiator: NodeId,
-        abilities: Abilities,
+        is_relay: bool,
     ) -> Option<(Joined, mpsc::Receiver<Command>, usize)> {
         let (commands, received) = mpsc::channel(COMMANDS_MAX);
         let mut state = self.state();
@@ -387,12 +365,12 @@ impl SharedBlob {
         let list = Message::List { first: 0, states: state.list.states().to_vec() };
         let _ = commands.try_send(Command::Tell(list));
         let sent_role = state.exchange.role();
-        if abilities.knows_chains() && sent_role != Role::Unplaced {
+        if sent_role != Role::Unplaced {
             let _ = commands.try_send(Command::Tell(Message::Role(sent_role)));
         }
         let _ = commands.try_send(Command::Tell(Message::Status(state.status())));
         state.exchange.leave(node);
-        if matches!(abilities, Abilities::Link { is_relay: true, .. }) {
+        if is_relay {
             state.exchange.add_relay(node);
         }
         let session = Session {
@@ -400,7 +378,6 @@ impl SharedBlob {
             unwritten: 0,
             unconfirmed: 0,
             initiator,
-            abilities,
             sent_role,
             sent_states: state.list.states().len(),
             has_status: false,
@@ -454,16 +431,9 @@ impl SharedBlob {
     pub(super) fn on_status(&self, joined: &Joined, status: Status) -> io::Result<()> {
         let mut state = self.state_for(joined)?;
         let node = joined.node;
-        // Record that a receiver of an earlier release joins no chain of nodes. Such a receiver takes bandwidth from
-        // every node of a chain, which makes the chain slower than requesting pieces.
-        let is_older = state.sessions.get(&node).is_some_and(|session| !session.abilities.knows_chains());
-        if is_older && !status.lacks.is_empty() {
-            state.exchange.on_role(node, Role::NoChain);
-        }
         let is_valid = state.exchange.on_status(node, status);
         if let Some(session) = state.sessions.get_mut(&node)
             && !std::mem::replace(&mut session.has_status, true)
-            && matches!(session.abilities, Abilities::Link { .. })
         {
             // Assume an empty request until the node asks. Otherwise all its neighbours would send the first pieces,
             // which are the whole of a small blob.
@@ -478,22 +448,20 @@ impl SharedBlob {
         let mut state = self.state();
         let role = state.exchange.role();
         let Some(session) = state.session(joined) else { return Vec::new() };
-        let knows_chains = session.abilities.knows_chains();
         let mut messages = Vec::new();
-        if knows_chains && session.sent_role != role {
+        if session.sent_role != role {
             session.sent_role = role;
             messages.push(Message::Role(role));
         }
         session.has_news = false;
-        let knows_asks = session.abilities != Abilities::Basic;
         let Due { status, asks, skip, .. } = state.exchange.take_due(joined.node);
-        if knows_chains && let Some(place) = skip {
+        if let Some(place) = skip {
             messages.push(Message::Skip(place));
         }
         if status {
             messages.push(Message::Status(state.status()));
         }
-        if asks && knows_asks {
+        if asks {
             messages.push(Message::Asks(state.exchange.asks(joined.node)));
         }
         messages
@@ -522,7 +490,7 @@ impl SharedBlob {
     }
 
     /// Records which pieces another node asks this node for. If that node has not sent a status yet, the request has no
-    /// effect, and any piece may be sent.
+    /// effect.
     pub(super) fn on_request(&self, joined: &Joined, pieces: PieceSet) -> io::Result<()> {
         self.state_for(joined)?.exchange.on_request(joined.node, pieces);
         Ok(())
@@ -894,11 +862,12 @@ mod tests {
         let blob = half_a_blob();
         let node = NodeId([5; 32]);
         let status = Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 };
-        let (old, _waiting, _) = blob.join(node, NodeId([5; 32]), Abilities::Asks).unwrap();
+        let (old, _waiting, _) = blob.join(node, NodeId([5; 32]), false).unwrap();
         blob.on_status(&old, status).unwrap();
+        blob.on_request(&old, PieceSet::full(PIECES)).unwrap();
         assert!(blob.send_next());
-        assert!(blob.join(node, NodeId([6; 32]), Abilities::Asks).is_none(), "the lower id decides");
-        let (_new, _waiting, replaced) = blob.join(node, NodeId([4; 32]), Abilities::Asks).unwrap();
+        assert!(blob.join(node, NodeId([6; 32]), false).is_none(), "the lower id decides");
+        let (_new, _waiting, replaced) = blob.join(node, NodeId([4; 32]), false).unwrap();
         assert_eq!(replaced, 1);
         assert!(!blob.written(&old) && blob.leave(&old, false) == 0, "it has none any more");
     }
@@ -908,10 +877,11 @@ mod tests {
         let blob = half_a_blob();
         let node = NodeId([5; 32]);
         let piece = PIECES - 1;
-        let (old, _waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
-        let (new, _waiting, _) = blob.join(node, NodeId([4; 32]), Abilities::Asks).unwrap();
+        let (old, _waiting, _) = blob.join(node, node, false).unwrap();
+        let (new, _waiting, _) = blob.join(node, NodeId([4; 32]), false).unwrap();
         let status = Status { lacks: PieceSet::full(PIECES), inbound: 0, next: 0 };
-        assert!(blob.on_status(&old, status).is_err() && !blob.send_next());
+        assert!(blob.on_status(&old, status).is_err());
+        assert!(blob.on_request(&old, PieceSet::full(PIECES)).is_err() && !blob.send_next());
         assert!(blob.begun(&old, piece).is_err());
         assert!(blob.begun(&new, piece).unwrap(), "the piece does not count as arriving");
         blob.failed(&old, piece);
@@ -920,29 +890,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_receiver_of_an_earlier_release_prevents_a_chain() {
-        let [all, none] = [PieceSet::full, PieceSet::empty];
-        for (knows_chains, lacks, expected) in
-            [(false, all, Role::NoChain), (false, none, Role::Unplaced), (true, all, Role::Unplaced)]
-        {
-            let blob = half_a_blob();
-            let node = NodeId([5; 32]);
-            let (joined, ..) =
-                blob.join(node, node, Abilities::Link { is_relay: false, knows_chains }).unwrap();
-            blob.on_status(&joined, Status { lacks: lacks(PIECES), inbound: 0, next: 0 }).unwrap();
-            let mut chain = Chain::new(1);
-            let mut survey = Survey::default();
-            blob.survey(&mut survey);
-            chain.update(Duration::ZERO, 0, &survey);
-            assert_eq!(chain.role(), expected);
-        }
-    }
-
-    #[test]
     fn several_changes_become_one_message() {
         let blob = half_a_blob();
         let node = NodeId([5; 32]);
-        let (joined, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
+        let (joined, mut waiting, _) = blob.join(node, node, false).unwrap();
         while waiting.try_recv().is_ok() {}
         blob.on_status(&joined, Status { lacks: PieceSet::empty(PIECES), inbound: 0, next: 0 }).unwrap();
         (PIECES / 2..PIECES).for_each(|piece| blob.want(piece as u64 * piece_bytes(blob.size)));
@@ -958,7 +909,7 @@ mod tests {
         for lied in [false, true] {
             let blob = half_a_blob();
             let [liar, second, third] =
-                [1, 2, 3].map(|id| blob.join(NodeId([id; 32]), NodeId([id; 32]), Abilities::Asks).unwrap().0);
+                [1, 2, 3].map(|id| blob.join(NodeId([id; 32]), NodeId([id; 32]), false).unwrap().0);
             if lied {
                 blob.on_list(&liar, 0, vec![[2; 32]; PIECES - 1]).unwrap();
             }
@@ -974,11 +925,10 @@ mod tests {
     }
 
     #[test]
-    fn a_member_on_a_link_gets_no_piece_before_it_asks() {
+    fn a_member_gets_no_piece_before_it_asks() {
         let blob = half_a_blob();
         let node = NodeId([5; 32]);
-        let (joined, _waiting, _) =
-            blob.join(node, node, Abilities::Link { is_relay: false, knows_chains: true }).unwrap();
+        let (joined, _waiting, _) = blob.join(node, node, false).unwrap();
         // It is busy, and so gets no pieces of others.
         blob.on_status(&joined, Status { lacks: PieceSet::full(PIECES), inbound: 3, next: 0 }).unwrap();
         assert!(!blob.send_next());
@@ -990,7 +940,7 @@ mod tests {
     fn an_exchange_goes_on_until_its_last_download_ends() {
         let blob = half_a_blob();
         let node = NodeId([5; 32]);
-        let (_joined, mut waiting, _) = blob.join(node, node, Abilities::Asks).unwrap();
+        let (_joined, mut waiting, _) = blob.join(node, node, false).unwrap();
         while waiting.try_recv().is_ok() {}
         (0..2).for_each(|_| blob.begin_download());
         blob.end_download();
@@ -1004,7 +954,7 @@ mod tests {
         let blob = half_a_blob();
         let node = NodeId([5; 32]);
         assert!(blob.begin_opening(node) && !blob.begin_opening(node) && blob.is_opening());
-        let _joined = blob.join(node, node, Abilities::Asks);
+        let _joined = blob.join(node, node, false);
         blob.end_opening(&node);
         assert!(!blob.begin_opening(node) && !blob.is_opening(), "they are connected");
     }

@@ -33,8 +33,8 @@ impl<P: Copy + Ord> Exchange<P> {
         let from = self.arriving.remove(&piece);
         self.have.insert(piece);
         match from {
-            // The other neighbours got a status when the piece began. The sender needs one now: earlier releases count
-            // unacknowledged pieces, and stop sending at their limit.
+            // The other neighbours got a status when the piece began. The sender needs one now: it stops sending
+            // while it believes that this node receives `INBOUND_MAX` pieces.
             Some(from) if !was_busy && !self.has_low_latency() && !self.is_complete() => {
                 self.due.entry(from).or_default().status = true;
             }
