@@ -63,7 +63,6 @@ const LOGGED_MAX: usize = 100;
 /// The body of `POST /peer/v1/accounts/notice`. A notice without records only compares the checksums, unless
 /// `is_too_large` is set.
 #[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
 struct Notice {
     checksum: u64,
     records: BTreeMap<String, VersionedRow>,
@@ -84,13 +83,11 @@ struct Receipt {
     /// Whether the member has caught up itself.
     is_current: bool,
     /// Whether it knows of a revocation that it cannot store.
-    #[serde(default)]
     has_unstored: bool,
 }
 
 /// The body of `POST /peer/v1/accounts/page`: asks for the records in the buckets that differ.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Serialize, Deserialize)]
 struct PageRequest {
     /// The sender's checksum of each bucket. An empty list asks for all records.
     buckets: Vec<u64>,
@@ -105,7 +102,6 @@ pub(crate) struct Page {
     /// The `after` of the next page; `None` on the last page.
     next: Option<String>,
     pub(crate) is_current: bool,
-    #[serde(default)]
     sources: Sources,
 }
 

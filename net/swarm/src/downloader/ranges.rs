@@ -153,7 +153,7 @@ impl Downloader {
     }
 }
 
-/// The body of a response; `None` if the member does not have the part, or is too old to know the request.
+/// The body of a response; `None` if the member does not have the part.
 async fn receive(
     clock: &dyn Clock,
     response: Result<http::Response<hyper::body::Incoming>, PeerError>,

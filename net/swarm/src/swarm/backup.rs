@@ -142,7 +142,7 @@ impl Running {
         survey
     }
 
-    /// All pages of a member's inventory in one; `None` if its release has none.
+    /// All pages of a member's inventory in one; `None` if it runs release 0.4.0, which has none.
     async fn inventory_of(&self, node: &NodeId) -> Result<Option<Inventory>, PeerError> {
         let read = |path: String| async move {
             let asking = self.peers.client.json::<Inventory>(node, &path, PAGE_WITHIN);
