@@ -4,14 +4,16 @@
 //! A *rotation* replaces the swarm's secret, and may *exclude* members. A signing key is *exposed* if an excluded
 //! member knows it. A member's *session* lasts until it restarts or returns after an absence.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_accounts::{ASKED_AT_ONCE, Exchange, ExchangeError, SEARCH, Search};
-use dockless_meta::NodeId;
-use dockless_runtime::{Lru, timeout};
+use dockless_meta::{LedgerError, NodeId};
+use dockless_runtime::{Lru, Worker, timeout};
 use dockless_transport::Member;
 use futures_util::future::join_all;
+use tokio::sync::watch;
 
 use crate::connection::Connection;
 use crate::rotation::{News, ROTATION_DELAY};
@@ -39,22 +41,23 @@ pub(crate) struct AccountUpkeep {
 impl AccountUpkeep {
     /// Starts the tasks that keep the shared rows current.
     pub(crate) fn start(connection: Arc<Connection>, rotator: Arc<Rotator>) {
-        let accounts = connection.accounts.clone();
         let runtime = connection.runtime.clone();
-        let clock = runtime.clock.clone();
-        runtime.spawn("pauses of the process", async move {
-            loop {
+        Worker::every(&runtime, "detecting pauses of the process", TICK).spawn(
+            &connection.accounts,
+            async |accounts| {
                 accounts.freshness.tick();
-                clock.sleep(TICK).await;
-            }
-        });
+                Ok::<_, Infallible>(())
+            },
+        );
         runtime.spawn("shared accounts", Self { connection, rotator }.keep_accounts_current());
     }
 
     async fn keep_accounts_current(self) {
         let clock = &*self.connection.runtime.clock;
         let greeted = Lru::new(GREETED_MAX);
-        loop {
+        let mut worker = Worker::every(&self.connection.runtime, "updating the shared accounts", TICK);
+        let mut membership = None;
+        while worker.next_round_or(self.until_woken(membership.take())).await {
             // Reconnect if the members have an outdated description of this node.
             if self.connection.is_misannounced() {
                 // Wait before reconnecting: the response to the member that caused the change may use the old
@@ -64,46 +67,55 @@ impl AccountUpkeep {
                     tracing::error!(%error, "reconnecting to the swarm with other logins failed; restart the node");
                 }
             }
-            let Some(exchange) = self.connection.accounts.exchange() else {
-                let _ = timeout(clock, TICK, self.connection.accounts.wake.notified()).await;
-                continue;
-            };
-            let mut changes = exchange.peers.discovery.changes();
-            let news = exchange.peers.until_stopped(Box::pin(self.maintain(&exchange, &greeted))).await;
-            drop(exchange);
-            if let Some(news) = news.flatten() {
+            let mut result = Ok(None);
+            if let Some(exchange) = self.connection.accounts.exchange() {
+                membership = Some(exchange.peers.discovery.changes());
+                let maintaining = Box::pin(self.maintain(&exchange, &greeted));
+                result = exchange.peers.until_stopped(maintaining).await.unwrap_or(Ok(None));
+            }
+            worker.record(&result);
+            if let Ok(Some(news)) = result {
                 self.rotator.act_on(news).await;
             }
-            tokio::select! {
-                () = self.connection.accounts.wake.notified() => {}
-                Ok(()) = changes.changed() => {}
-                () = clock.sleep(TICK) => {}
-            }
+        }
+    }
+
+    /// Waits until the accounts need work, or the membership changes.
+    async fn until_woken(&self, membership: Option<watch::Receiver<impl Send + Sync>>) {
+        tokio::select! {
+            () = self.connection.accounts.wake.notified() => {}
+            Some(()) = async { membership?.changed().await.ok() } => {}
         }
     }
 
     /// Compares the rows with those of members that have returned, or whose rows are known to differ. If it turns out
     /// that the swarm's secret was replaced, returns a member's news of that rotation.
-    async fn maintain(&self, exchange: &Exchange, greeted: &Lru<NodeId, (u64, u64)>) -> Option<News> {
+    async fn maintain(
+        &self,
+        exchange: &Exchange,
+        greeted: &Lru<NodeId, (u64, u64)>,
+    ) -> Result<Option<News>, LedgerError> {
         if !exchange.peers.client.confirmed().await {
-            return None;
+            return Ok(None);
         }
         let store = &self.connection.accounts.store;
         let freshness = &self.connection.accounts.freshness;
         if self.connection.accounts.is_unconfirmed() {
-            exchange.confirm_swarm(&self.connection.running()?.token.clone()).await;
+            let Some(running) = self.connection.running() else { return Ok(None) };
+            exchange.confirm_swarm(&running.token).await;
         }
         if !store.is_sharing() {
-            return None;
+            return Ok(None);
         }
         if store.is_distrusted() && !exchange.begin_again(&exchange.sharers()).await {
-            return None;
+            return Ok(None);
         }
         let now_ms = self.connection.runtime.clock.unix_ms();
         let needs_tidying = store.read(|table| table.has_expired_tombstones(now_ms)).await != Some(false);
-        if needs_tidying && let Err(error) = store.edit(move |table, _| table.forget_tombstones(now_ms)).await
-        {
-            tracing::debug!(%error, "tidying the shared accounts failed; retrying");
+        // A failure does not end the round, because the requests of clients wait for the steps below.
+        let mut result = Ok(());
+        if needs_tidying {
+            result = store.edit(move |table, _| table.forget_tombstones(now_ms)).await.map(drop);
         }
 
         // Choose the members to compare with. For each member, `greeted` has the member's session and this node's
@@ -132,14 +144,17 @@ impl AccountUpkeep {
         // If the rows may be stale and requests are waiting for current ones, search for members to catch up with.
         if let Some(doubts) = freshness.pending() {
             match exchange.search().await {
-                Search::Interrupted => return None,
+                Search::Interrupted => return Ok(None),
                 // No member answered, perhaps because the secret was replaced. Ask for news of a rotation.
                 Search::Alone => {
-                    let secrets = self.connection.running()?.secrets.clone();
+                    let Some(secrets) = self.connection.running().map(|running| running.secrets.clone())
+                    else {
+                        return Ok(None);
+                    };
                     if let Ok(Some(news)) =
                         timeout(&*self.connection.runtime.clock, SEARCH, secrets.ask(0)).await
                     {
-                        return Some(news);
+                        return Ok(Some(news));
                     }
                 }
                 Search::Done => {}
@@ -167,14 +182,12 @@ impl AccountUpkeep {
             .peers
             .joined_at
             .is_none_or(|at| self.connection.runtime.clock.monotonic() > at + KEYS_REPLACED_WITHIN);
-        if has_waited
-            && let Err(error) =
-                self.connection.accounts.replace_exposed_keys(self.connection.exclusions()).await
-        {
-            tracing::debug!(%error, "replacing the keys that an excluded member knows failed; retrying");
+        if has_waited {
+            result =
+                result.and(self.connection.accounts.replace_exposed_keys(self.connection.exclusions()).await);
         }
         exchange.add_missing_rows(self.connection.exclusions()).await;
         exchange.note_isolation();
-        None
+        result.map(|()| None)
     }
 }

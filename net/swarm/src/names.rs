@@ -40,8 +40,7 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::{Claim, Findings, Leasing, Purpose};
 use dockless_peers::{ChangesQuery, Gap, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions};
 use dockless_registry::{Error, Freshness, ListOf, NamesError};
-use dockless_runtime::Lru;
-use dockless_runtime::UnixTime;
+use dockless_runtime::{Lru, UnixTime, Worker};
 use dockless_transport::Member;
 
 use self::absence::{Coverage, Evidence};
@@ -350,7 +349,14 @@ impl NameResolver {
         let clock = &self.peers.runtime.clock;
         let mut connected_before = BTreeSet::new();
         let mut refreshed_at = clock.monotonic();
-        loop {
+        let mut dangling = None;
+        let mut worker = Worker::every(&self.peers.runtime, "updating tags", DONE_WITHIN);
+        while worker.next_round().await {
+            for (repository, manifest) in dangling.into_iter().flatten() {
+                if let Err(error) = self.delete_dangling_tags(&repository, manifest).await {
+                    tracing::warn!(%repository, %error, "deleting the tags of a deleted manifest failed; they stay listed for now");
+                }
+            }
             self.peers.tags.observe_rules().await;
             let connected =
                 self.peers.discovery.select(|member| member.is_reachable().then_some(member.node));
@@ -368,13 +374,7 @@ impl NameResolver {
             }
             connected_before = connected;
             self.ask_about_deletions().await;
-            let dangling = self.peers.dangling.take();
-            clock.sleep(DONE_WITHIN).await;
-            for (repository, manifest) in dangling {
-                if let Err(error) = self.delete_dangling_tags(&repository, manifest).await {
-                    tracing::warn!(%repository, %error, "deleting the tags of a deleted manifest failed; they stay listed for now");
-                }
-            }
+            dangling = Some(self.peers.dangling.take());
         }
     }
 

@@ -14,6 +14,7 @@ use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_peers::{Locator, Peers, label};
 use dockless_registry::Error;
+use dockless_runtime::Worker;
 use dockless_runtime::metric::Gauge;
 use dockless_transport::Member;
 use parking_lot::Mutex;
@@ -148,25 +149,29 @@ impl Safety {
 
     /// Counts regularly, until the node leaves the swarm.
     pub(crate) async fn keep_counting(self: Arc<Self>) {
-        loop {
-            let rounds = 1 + self.replication.repository_count() / COUNTED_AT_ONCE;
-            self.peers.runtime.clock.sleep(COUNTED_EVERY * rounds as u32).await;
-            let mut quiet =
-                Vec::from_iter(self.partners().into_iter().map(|node| (self.peers.quiet_for(&node), node)));
-            quiet.retain(|(time, node)| *time > COUNTED_EVERY && self.peers.member(node).connected);
-            quiet.sort_unstable();
-            self.heartbeats
-                .call(quiet.into_iter().rev().take(QUIET_MAX).map(|(_, node)| node).collect())
-                .await;
-            self.forget_replaced().await;
-            // Skip this count after an error. The metadata store reports its own failures.
-            let Ok(short) = self.replication.under_replicated(None) else { continue };
-            let census = Census { wanted: self.wanted(), short, lacks_accounts: false, account_holders: 0 };
-            let short_now = BTreeSet::from_iter(census.missing().map(|entry| entry.repository.clone()));
-            let mut missing = self.missing.lock();
-            *missing = Missing { lasting: &short_now & &missing.at_last_count, at_last_count: short_now };
-            self.metric.set(missing.lasting.len() as i64);
+        let period = || COUNTED_EVERY * (1 + self.replication.repository_count() / COUNTED_AT_ONCE) as u32;
+        let mut worker =
+            Worker::every(&self.peers.runtime, "counting replicas", period()).first_after(period());
+        while worker.next_round().await {
+            worker.record(&self.count().await);
+            worker.set_period(period());
         }
+    }
+
+    async fn count(&self) -> Result<(), Error> {
+        let mut quiet =
+            Vec::from_iter(self.partners().into_iter().map(|node| (self.peers.quiet_for(&node), node)));
+        quiet.retain(|(time, node)| *time > COUNTED_EVERY && self.peers.member(node).connected);
+        quiet.sort_unstable();
+        self.heartbeats.call(quiet.into_iter().rev().take(QUIET_MAX).map(|(_, node)| node).collect()).await;
+        self.forget_replaced().await;
+        let short = self.replication.under_replicated(None)?;
+        let census = Census { wanted: self.wanted(), short, lacks_accounts: false, account_holders: 0 };
+        let short_now = BTreeSet::from_iter(census.missing().map(|entry| entry.repository.clone()));
+        let mut missing = self.missing.lock();
+        *missing = Missing { lasting: &short_now & &missing.at_last_count, at_last_count: short_now };
+        self.metric.set(missing.lasting.len() as i64);
+        Ok(())
     }
 
     /// Forgets each lost member whose machine now answers under a new id, for example because its disk was replaced.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_peers::{SILENT_AFTER, label};
+use dockless_runtime::Worker;
 use dockless_store::piece_bytes;
 
 use super::Pieces;
@@ -36,16 +37,17 @@ impl Pieces {
     /// Reviews the exchanges while there are any.
     pub async fn keep_reviewing(self: Arc<Self>) {
         let clock = &*self.peers.runtime.clock;
-        loop {
-            if self.blobs().values().all(|blob| blob.strong_count() == 0) {
-                self.inserted.notified().await;
-            }
-            let before = clock.monotonic();
-            clock.sleep(REVIEW_EVERY).await;
-            if clock.monotonic() < before + LATE_MAX {
+        let mut worker = Worker::every(&self.peers.runtime, "reviewing exchanges of pieces", REVIEW_EVERY);
+        let mut paused_at = clock.monotonic();
+        while worker.next_round().await {
+            if clock.monotonic() < paused_at + LATE_MAX {
                 self.review(clock.monotonic());
                 self.requeue_if_due();
             }
+            if self.blobs().values().all(|blob| blob.strong_count() == 0) {
+                self.inserted.notified().await;
+            }
+            paused_at = clock.monotonic();
         }
     }
 

@@ -9,7 +9,7 @@ use dockless_meta::NodeId;
 use dockless_oci::Digest;
 use dockless_peers::{Guest, PERMIT_PATH, PermitRequest, PermitResponse, Request, Response};
 use dockless_rest::guests::KnownGuest;
-use dockless_runtime::Backoff;
+use dockless_runtime::{Backoff, Worker};
 use dockless_transport::Contact;
 use futures_util::future::join_all;
 use http::Method;
@@ -70,7 +70,8 @@ impl Running {
         let runtime = &self.peers.runtime;
         let mut backoff = GREETING_BACKOFF;
         let mut was_answered = true;
-        loop {
+        let mut worker = Worker::every(runtime, "greeting the members", Duration::ZERO);
+        while worker.next_round().await {
             let is_answered = self.greet(&guest).await;
             if was_answered && !is_answered {
                 let error = guest.host.status().problem.unwrap_or_default();
@@ -83,7 +84,7 @@ impl Running {
             self.peers.client.close_unused();
             // Delete the files of interrupted downloads that were never resumed.
             self.pieces.clear().await;
-            runtime.clock.sleep(backoff.next_delay(&*runtime.entropy)).await;
+            worker.set_period(backoff.next_delay(&*runtime.entropy));
         }
     }
 }

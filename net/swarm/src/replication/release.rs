@@ -16,6 +16,7 @@ use dockless_overlay::placement::guarantors;
 use dockless_overlay::spread::Parts;
 use dockless_peers::ledger::blobs_of;
 use dockless_peers::{LocalReplicas as _, LookupRequest, Placement};
+use dockless_runtime::Worker;
 
 use super::Replication;
 use super::state::ReplicaState;
@@ -94,39 +95,56 @@ impl Replication {
 
     /// Removes replicas that are not used here and that the replica holders have, until the node leaves the swarm.
     pub(super) async fn keep_evicting_surplus(self: Arc<Self>) {
-        let surplus_after = self.peers.sharing.settings.surplus_after;
-        let interval = (surplus_after / 24).clamp(SURPLUS_EVERY_MIN, SURPLUS_EVERY_MAX);
+        let interval =
+            (self.peers.sharing.settings.surplus_after / 24).clamp(SURPLUS_EVERY_MIN, SURPLUS_EVERY_MAX);
         let clock = &self.peers.runtime.clock;
-        let mut searched_at = self.peers.runtime.clock.monotonic();
-        loop {
-            clock.sleep(interval.min(CROWDED_SURPLUS_AFTER)).await;
-            let is_crowded = self.peers.own_status(None).is_crowded;
-            // Search all repositories once per interval. In between, a node that is short of space searches only the
-            // spread repositories.
-            let repositories = if clock.monotonic() >= searched_at + interval {
-                searched_at = clock.monotonic();
-                self.peers.sharing.shared_here().unwrap_or_default()
-            } else {
-                self.state
-                    .spread
-                    .lock()
-                    .iter()
-                    .filter(|name| is_crowded && self.peers.sharing.is_shared(name))
-                    .cloned()
-                    .collect()
-            };
-            for repository in repositories {
-                // Evict sooner from a spread repository, because clients may push more to this node than its disk
-                // holds.
-                let is_urgent = is_crowded && self.state.is_spread(&repository);
-                let unused_for =
-                    if is_urgent { surplus_after.min(CROWDED_SURPLUS_AFTER) } else { surplus_after };
-                if let Err(error) = self.evict_surplus(&repository, unused_for).await {
+        let mut searched_at = clock.monotonic();
+        let period = interval.min(CROWDED_SURPLUS_AFTER);
+        let mut worker =
+            Worker::every(&self.peers.runtime, "evicting surplus replicas", period).first_after(period);
+        while worker.next_round().await {
+            let now = clock.monotonic();
+            let is_all_due = now >= searched_at + interval;
+            let result = self.search_surplus(is_all_due).await;
+            if is_all_due && result.is_ok() {
+                searched_at = now;
+            }
+            worker.record(&result);
+        }
+    }
+
+    /// Searches all repositories if that is due. In between, a node that is short of space searches only the spread
+    /// repositories.
+    async fn search_surplus(&self, is_all_due: bool) -> Result<(), ReplicationError> {
+        let sharing = &self.peers.sharing;
+        let surplus_after = sharing.settings.surplus_after;
+        let is_crowded = self.peers.own_status(None).is_crowded;
+        let repositories = if is_all_due {
+            sharing.shared_here()?
+        } else {
+            self.state
+                .spread
+                .lock()
+                .iter()
+                .filter(|name| is_crowded && sharing.is_shared(name))
+                .cloned()
+                .collect()
+        };
+        let mut result = Ok(());
+        for repository in repositories {
+            // Evict sooner from a spread repository, because clients may push more to this node than its disk holds.
+            let is_urgent = is_crowded && self.state.is_spread(&repository);
+            let unused_for = if is_urgent { surplus_after.min(CROWDED_SURPLUS_AFTER) } else { surplus_after };
+            match self.evict_surplus(&repository, unused_for).await {
+                Ok(()) => {}
+                Err(error @ ReplicationError::Ledger(_)) => result = Err(error),
+                Err(error) => {
                     tracing::debug!(%repository, %error, "evicting a surplus replica failed; it is kept until the next check");
                 }
-                tokio::task::yield_now().await;
             }
+            tokio::task::yield_now().await;
         }
+        result
     }
 
     async fn evict_surplus(

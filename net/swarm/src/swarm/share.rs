@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_runtime::Backoff;
+use dockless_runtime::{Backoff, Worker};
 
 use super::Swarm;
 use crate::connection::Running;
@@ -19,11 +19,14 @@ impl Swarm {
     /// Finds out when a new member has its share, for as long as the process runs.
     pub(super) async fn await_share(self: Arc<Self>) {
         let mut backoff = ASK_AGAIN;
-        loop {
+        let runtime = &self.connection.runtime;
+        let mut worker = Worker::every(runtime, "waiting for the replicas of a new member", Duration::ZERO);
+        while worker.next_round().await {
             let running = if self.connection.is_filling() { self.connection.running() } else { None };
             let Some(running) = running else {
                 self.connection.entered.notified().await;
                 backoff = ASK_AGAIN;
+                worker.set_period(Duration::ZERO);
                 continue;
             };
             let share = running.peers.until_stopped(Box::pin(self.share(&running))).await;
@@ -39,7 +42,7 @@ impl Swarm {
                 Some(Share::Complete | Share::Unknown) | None => {}
                 Some(share) => *self.connection.joining.share.lock() = share,
             }
-            self.connection.runtime.clock.sleep(backoff.next_delay(&*self.connection.runtime.entropy)).await;
+            worker.set_period(backoff.next_delay(&*runtime.entropy));
         }
     }
 
