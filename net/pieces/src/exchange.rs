@@ -123,8 +123,9 @@ pub struct Exchange<P> {
 #[derive(Debug)]
 struct Neighbour {
     status: Status,
-    /// The pieces that it asks this node for; `None` for all that it lacks.
-    asks: Option<PieceSet>,
+    /// The pieces that it asks this node for. At first there are none, because otherwise all its neighbours would send
+    /// the first pieces, which are the whole of a small blob.
+    asks: PieceSet,
     /// Whether it had the whole blob from the beginning.
     is_source: bool,
     /// The number of pieces that were sent to it.
@@ -325,7 +326,7 @@ impl<P: Copy + Ord> Exchange<P> {
                     status.lacks.is_empty() && status.inbound == 0 && !self.relays.contains(&from);
                 let neighbour = Neighbour {
                     status,
-                    asks: None,
+                    asks: PieceSet::empty(self.have.length()),
                     is_source,
                     sent: 0,
                     unconfirmed: 0,

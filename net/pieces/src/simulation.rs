@@ -520,9 +520,6 @@ impl Run {
                 }
                 exchange.on_role(from, role);
                 assert!(exchange.on_status(from, Status { lacks, inbound, next }));
-                if is_new {
-                    exchange.on_request(from, PieceSet::empty(self.network.pieces(layer)));
-                }
                 self.tell_due(layer, to);
                 self.send_if_wanted(layer, to, from);
             }

@@ -90,8 +90,6 @@ struct Session {
     sent_role: Role,
     /// How many states of the chain list were sent to the node.
     sent_states: usize,
-    /// Whether the node has sent a status.
-    has_status: bool,
     /// Whether a `Command::News` is already queued for the connection.
     has_news: bool,
 }
@@ -380,7 +378,6 @@ impl SharedBlob {
             initiator,
             sent_role,
             sent_states: state.list.states().len(),
-            has_status: false,
             has_news: false,
         };
         let replaced = state.sessions.insert(node, session);
@@ -430,15 +427,7 @@ impl SharedBlob {
     /// Records the status of another node.
     pub(super) fn on_status(&self, joined: &Joined, status: Status) -> io::Result<()> {
         let mut state = self.state_for(joined)?;
-        let node = joined.node;
-        let is_valid = state.exchange.on_status(node, status);
-        if let Some(session) = state.sessions.get_mut(&node)
-            && !std::mem::replace(&mut session.has_status, true)
-        {
-            // Assume an empty request until the node asks. Otherwise all its neighbours would send the first pieces,
-            // which are the whole of a small blob.
-            state.exchange.on_request(node, PieceSet::empty(pieces_of(self.size)));
-        }
+        let is_valid = state.exchange.on_status(joined.node, status);
         state.announce_news();
         if is_valid { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
     }

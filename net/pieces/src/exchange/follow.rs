@@ -255,13 +255,15 @@ impl<P: Copy + Ord> Exchange<P> {
 
     /// The most urgent demand among the nodes of the chain that do not lag.
     pub(super) fn demand_of_chain(&self) -> Demand {
-        let demand = |neighbour: &Neighbour| match neighbour.asks.as_ref().filter(|asks| !asks.is_empty()) {
-            _ if neighbour.unwritten > 0 => Demand::Now,
-            Some(asks) if asks.iter().any(|piece| self.have.contains(piece) && !neighbour.holds(piece)) => {
+        let demand = |neighbour: &Neighbour| {
+            let wanted = || neighbour.asks.iter().filter(|piece| !neighbour.holds(*piece));
+            if neighbour.unwritten > 0 || wanted().any(|piece| self.have.contains(piece)) {
                 Demand::Now
+            } else if wanted().next().is_some() {
+                Demand::Later
+            } else {
+                Demand::Nothing
             }
-            Some(asks) if asks.iter().any(|piece| !neighbour.holds(piece)) => Demand::Later,
-            _ => Demand::Nothing,
         };
         let timely = self.placed().filter(|(.., neighbour)| !neighbour.lags);
         timely.map(|(.., neighbour)| demand(neighbour)).max().unwrap_or(Demand::Nothing)
@@ -312,8 +314,7 @@ impl<P: Copy + Ord> Exchange<P> {
     pub(super) fn needs_each_status(&self, node: P, neighbour: &Neighbour) -> bool {
         let can_wait_for_status =
             if neighbour.is_source { self.is_following() } else { self.places.contains_key(&node) };
-        let is_adjacent = self.supply == Supply::Parent(node)
-            || neighbour.asks.as_ref().is_none_or(|asks| !asks.is_empty());
+        let is_adjacent = self.supply == Supply::Parent(node) || !neighbour.asks.is_empty();
         self.role.place().is_none() || self.asks_all || !can_wait_for_status || is_adjacent
     }
 }

@@ -16,8 +16,7 @@ impl<P: Copy + Ord> Exchange<P> {
             // A neighbour needs this node's status (the pieces that it still lacks) if the neighbour could start
             // sending a duplicate, or could ask for the piece. On a link with high latency, a neighbour sends only
             // pieces that it was asked for.
-            let may_send =
-                has_low_latency || neighbour.asks.is_none() || asked.is_none_or(|asked| asked == *node);
+            let may_send = has_low_latency || asked.is_none_or(|asked| asked == *node);
             if !self.needs_each_status(*node, neighbour) {
                 self.has_unsent_status = true;
             } else if may_send || !neighbour.holds(piece) {

@@ -181,7 +181,7 @@ impl<P: Copy + Ord> Exchange<P> {
     fn is_requested(&self, piece: usize) -> bool {
         let mut lacking =
             self.neighbours.values().filter(|neighbour| !neighbour.lags && !neighbour.holds(piece));
-        lacking.any(|neighbour| neighbour.asks.as_ref().is_some_and(|asks| asks.contains(piece)))
+        lacking.any(|neighbour| neighbour.asks.contains(piece))
     }
 }
 
@@ -261,6 +261,7 @@ mod tests {
         let [mut large, mut small] = [&[0, 1, 2, 3][..], &[0]].map(|lacks| {
             let mut source = Exchange::new(PieceSet::full(4), 1);
             source.on_status('a', lacking(lacks));
+            source.on_request('a', PieceSet::full(4));
             source
         });
         let almost_complete = small.propose().unwrap().urgency;
@@ -273,6 +274,7 @@ mod tests {
     fn a_source_sends_again_what_its_receiver_does_not_pass_on() {
         let mut source = Exchange::new(PieceSet::full(4), 1);
         source.on_status('a', lacking(&[0]));
+        source.on_request('a', PieceSet::full(4));
         assert_eq!(source.choose(), Some(('a', 0)));
         source.confirmed('a', 0);
         source.on_status('a', lacking(&[1, 2, 3]));

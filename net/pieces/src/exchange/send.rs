@@ -125,7 +125,7 @@ impl<P: Copy + Ord> Exchange<P> {
             return false;
         }
         let Some(neighbour) = self.neighbours.get_mut(&from) else { return false };
-        neighbour.asks = Some(asks);
+        neighbour.asks = asks;
         true
     }
 
@@ -135,10 +135,7 @@ impl<P: Copy + Ord> Exchange<P> {
     pub fn has_piece_for(&self, to: P) -> bool {
         self.neighbours.get(&to).is_some_and(|Neighbour { status, asks, .. }| {
             let is_endgame = status.lacks.count() <= LAST_PIECES;
-            let wanted = match &asks {
-                Some(asks) if !is_endgame => asks,
-                _ => &status.lacks,
-            };
+            let wanted = if is_endgame { &status.lacks } else { asks };
             wanted.iter().any(|piece| self.have.contains(piece) && status.lacks.contains(piece))
         })
     }
@@ -214,7 +211,7 @@ impl<P: Copy + Ord> Exchange<P> {
             } else {
                 neighbour.unconfirmed < UNCONFIRMED_MAX
             };
-            let has_asked = !is_placed || neighbour.asks.as_ref().is_none_or(|asks| !asks.is_empty());
+            let has_asked = !is_placed || !neighbour.asks.is_empty();
             has_room && has_asked && !giving_way.contains(to) && neighbour.status.inbound < INBOUND_MAX
         };
         let has_one_receiver = self.has_one_receiver();
@@ -238,7 +235,7 @@ impl<P: Copy + Ord> Exchange<P> {
                 && all_blobs.missing <= LAST_PIECES
                 && neighbour.declined < DECLINED_MAX;
             for piece in neighbour.status.lacks.intersection(&self.have).iter() {
-                let is_asked = neighbour.asks.as_ref().is_none_or(|asks| asks.contains(piece));
+                let is_asked = neighbour.asks.contains(piece);
                 if !is_asked && !may_send_unasked {
                     continue;
                 }

@@ -13,10 +13,16 @@ fn status(lacks: &[usize], inbound: usize, next: usize) -> Status {
     Status { lacks: set, inbound, next }
 }
 
+/// Records the status of a neighbour that asks for all pieces.
+fn asks_all<P: Copy + Ord>(exchange: &mut Exchange<P>, neighbour: P, status: Status) {
+    let all = PieceSet::full(status.lacks.length());
+    assert!(exchange.on_status(neighbour, status) && exchange.on_request(neighbour, all));
+}
+
 #[test]
 fn a_single_receiver_gets_the_pieces_in_order() {
     let mut exchange = Exchange::new(PieceSet::full(8), 1);
-    assert!(exchange.on_status('a', status(&[2, 3, 5], 0, 2)));
+    asks_all(&mut exchange, 'a', status(&[2, 3, 5], 0, 2));
     assert_eq!((exchange.choose(), exchange.choose()), (Some(('a', 2)), Some(('a', 3))));
     assert_eq!(exchange.choose(), None, "two pieces at a time");
     exchange.confirmed('a', 2);
@@ -67,8 +73,8 @@ fn senders_are_shared_while_another_neighbour_lacks_pieces() {
 fn every_piece_is_sent_once_before_any_is_repeated() {
     let mut exchange = Exchange::new(PieceSet::full(8), 1);
     let all: Vec<usize> = (0..8).collect();
-    exchange.on_status('a', status(&all, 0, 0));
-    exchange.on_status('b', status(&all, 0, 0));
+    asks_all(&mut exchange, 'a', status(&all, 0, 0));
+    asks_all(&mut exchange, 'b', status(&all, 0, 0));
     let mut sent = PieceSet::empty(8);
     for _ in 0..8 {
         let (to, piece) = exchange.choose().unwrap();
@@ -84,8 +90,8 @@ fn the_beginning_of_the_blob_is_sent_first() {
     let pieces = 4 * GROUP_PIECES;
     let mut exchange = Exchange::new(PieceSet::full(pieces), 1);
     let lacks = PieceSet::full(pieces);
-    exchange.on_status('a', Status { lacks: lacks.clone(), inbound: 0, next: 0 });
-    exchange.on_status('b', Status { lacks, inbound: 0, next: 0 });
+    asks_all(&mut exchange, 'a', Status { lacks: lacks.clone(), inbound: 0, next: 0 });
+    asks_all(&mut exchange, 'b', Status { lacks, inbound: 0, next: 0 });
     let mut order = Vec::new();
     while let Some((to, piece)) = exchange.choose() {
         order.push(piece);
@@ -100,7 +106,7 @@ fn the_beginning_of_the_blob_is_sent_first() {
 #[test]
 fn a_piece_on_its_way_is_not_sent_again() {
     let mut exchange = Exchange::new(PieceSet::full(8), 1);
-    exchange.on_status('a', status(&[3], 0, 3));
+    asks_all(&mut exchange, 'a', status(&[3], 0, 3));
     assert_eq!(exchange.choose(), Some(('a', 3)));
     exchange.on_status('a', status(&[3], 0, 3));
     assert_eq!(exchange.choose(), None, "the status was sent before the piece arrived");
@@ -112,7 +118,7 @@ fn a_piece_on_its_way_is_not_sent_again() {
 #[test]
 fn busy_neighbours_are_left_alone() {
     let mut exchange = Exchange::new(PieceSet::full(8), 1);
-    exchange.on_status('a', status(&[1], INBOUND_MAX, 1));
+    asks_all(&mut exchange, 'a', status(&[1], INBOUND_MAX, 1));
     assert_eq!(exchange.choose(), None);
     assert!(!exchange.on_status('b', Status { lacks: PieceSet::full(9), inbound: 0, next: 0 }));
 }
@@ -124,8 +130,8 @@ fn a_piece_out_of_turn_is_sent_first() {
     assert!(receiver.want(5) && !receiver.want(5) && !receiver.want(8));
     assert_eq!(receiver.status().next, 5);
     let mut sender = Exchange::new(PieceSet::full(8), 1);
-    sender.on_status('a', receiver.status());
-    sender.on_status('b', Status { next: 0, ..receiver.status() });
+    asks_all(&mut sender, 'a', receiver.status());
+    asks_all(&mut sender, 'b', Status { next: 0, ..receiver.status() });
     assert!(matches!(sender.choose(), Some(('a', 5) | ('b', 0))));
     receiver.arrived(5);
     assert_eq!(receiver.status().next, 0);
@@ -168,7 +174,7 @@ fn only_neighbours_that_are_concerned_learn_of_a_piece_if_messages_are_slow() {
     (0..3).for_each(|piece| _ = first.insert(piece));
     let mut exchange = Exchange::new(first, 1);
     for (neighbour, lacks) in [('a', &[][..]), ('b', &[0, 1, 3]), ('s', &[]), ('t', &[]), ('u', &[0, 1, 3])] {
-        exchange.on_status(neighbour, status(lacks, usize::from(neighbour < 's'), 0));
+        asks_all(&mut exchange, neighbour, status(lacks, usize::from(neighbour < 's'), 0));
     }
     let sent = std::iter::from_fn(|| exchange.choose()).count();
     assert!(sent > LOW_LATENCY_UNCONFIRMED_MAX, "{sent}");
@@ -248,7 +254,11 @@ fn a_neighbour_that_claims_to_be_idle_gets_few_more_pieces() {
         let mut sent = BTreeMap::from([('a', 0), ('b', 0)]);
         for _ in 0..4 * AHEAD_PIECES {
             for (neighbour, inbound) in [('a', 0), ('b', 1)] {
-                exchange.on_status(neighbour, Status { lacks: PieceSet::full(pieces), inbound, next: 0 });
+                asks_all(
+                    &mut exchange,
+                    neighbour,
+                    Status { lacks: PieceSet::full(pieces), inbound, next: 0 },
+                );
             }
             let (to, piece) = exchange.choose().unwrap();
             exchange.confirmed(to, piece);
@@ -299,7 +309,7 @@ fn a_piece_comes_from_one_neighbour_at_a_time() {
 fn source_of(pieces: usize, next: usize) -> Exchange<u8> {
     let mut source = Exchange::new(PieceSet::full(pieces), 1);
     for neighbour in 0..2 {
-        source.on_status(neighbour, Status { lacks: PieceSet::full(pieces), inbound: 0, next });
+        asks_all(&mut source, neighbour, Status { lacks: PieceSet::full(pieces), inbound: 0, next });
     }
     source
 }
