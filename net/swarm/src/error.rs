@@ -22,8 +22,6 @@ pub(crate) enum ReplicationError {
     Ledger(#[from] LedgerError),
     #[error("it is a cache node, or may not read the repository")]
     NotEligible,
-    #[error("its release cannot store a part of a spread repository: upgrade it")]
-    PartsUnsupported,
     #[error("it stores only a part of the repository, which is spread")]
     Spread,
     #[error("this node mirrors the repository, so it stores no replica of pushed images")]
@@ -40,12 +38,7 @@ pub(crate) enum ReplicationError {
 impl ReplicationError {
     /// Whether the member refuses to store a replica of the repository, so that retrying does not help.
     pub(crate) fn is_refusal(&self) -> bool {
-        matches!(
-            self,
-            Self::NotEligible
-                | Self::PartsUnsupported
-                | Self::Peer(PeerError::Status(http::StatusCode::FORBIDDEN))
-        )
+        matches!(self, Self::NotEligible | Self::Peer(PeerError::Status(http::StatusCode::FORBIDDEN)))
     }
 }
 
