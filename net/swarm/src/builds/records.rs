@@ -26,13 +26,11 @@ pub(super) struct Records {
     state: State,
     /// The records in the order of their last change, the oldest first.
     records: Mutex<Vec<(RepositoryName, Tag, KnownBuild)>>,
-    /// Held while the file is written, so that an earlier state cannot replace a later one.
-    saving: tokio::sync::Mutex<()>,
 }
 
 impl Records {
     pub(super) async fn load(state: State) -> Self {
-        Self { records: Mutex::new(state.load(FILE).await), state, saving: tokio::sync::Mutex::default() }
+        Self { records: Mutex::new(state.load(FILE).await), state }
     }
 
     pub(super) fn get(&self, repository: &RepositoryName, tag: &Tag) -> Option<KnownBuild> {
@@ -67,9 +65,8 @@ impl Records {
             records.push((repository.clone(), tag.clone(), record.clone()));
             record
         };
-        let _saving = self.saving.lock().await;
-        let records = self.records.lock().clone();
-        if let Err(error) = self.state.save(FILE, &records).await {
+        let saving = self.state.save(FILE, &*self.records.lock());
+        if let Err(error) = saving.await {
             tracing::warn!(%repository, %tag, %error, "storing the build of a name failed; after a restart, it is served only while its builder answers");
         }
         record
