@@ -27,8 +27,6 @@ pub(crate) struct ReplicaState {
     pub(super) progress: watch::Sender<()>,
     /// The requests of other members that are in progress.
     pub(super) jobs: Mutex<HashMap<JobKey, Job>>,
-    /// When the last such request arrived.
-    pub(super) offered_at: Mutex<Duration>,
     /// The members that were away when a new member joined, which may replace them. The value is the start of the
     /// absent member's session, so the entry stops applying when that member returns.
     pub(super) replaced: Mutex<BTreeMap<NodeId, u64>>,
