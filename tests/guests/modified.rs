@@ -15,8 +15,7 @@ use dockless_testkit::process::free_port;
 use dockless_testkit::wait::until;
 use dockless_testkit::{Machine, pull};
 use dockless_transport::{
-    Discovery, GuestToken, Issuer, LookupCounters, NodeKey, PeerStream, Permit, Secret, SecureChannel,
-    Settings,
+    Discovery, GuestToken, Issuer, NodeKey, PeerStream, Permit, Secret, SecureChannel, Settings,
 };
 use dockless_upstream::Members;
 use futures_util::TryStreamExt as _;
@@ -72,7 +71,6 @@ impl ModifiedGuest {
             is_agent: true,
             zone: String::new(),
             upstreams: vec!["cluster".to_owned()],
-            lookups: LookupCounters::default(),
         };
         let (discovery, mut incoming) = Discovery::start(&runtime, settings).await.unwrap();
         let received = Arc::new(Mutex::default());
@@ -275,8 +273,11 @@ async fn members_and_guests_refuse_a_guest_without_a_permit() {
     assert_eq!(modified.show(&other, &permit.to_string()).await, 200);
     assert_eq!(modified.gets(&other, digest).await, [true; 2]);
     let (name, manifest) = ("repository=cluster/alice/app", &private.manifest.digest);
-    let rotation =
-        format!(r#"{{"token":"{}","members":[]}}"#, dockless_swarm::Token::new(Secret([1; 32]), Vec::new()));
+    let gossip = r#"{"age_ms":0,"without":[],"told":[],"replaces_keys":true,"replaces":""}"#;
+    let rotation = format!(
+        r#"{{"token":"{}","members":[],"gossip":{gossip}}}"#,
+        dockless_swarm::Token::new(Secret([1; 32]), Vec::new())
+    );
     for (request, body) in [
         ("GET /v2/cluster/alice/app/manifests/1".to_owned(), ""),
         ("GET /v2/cluster/alice/app/tags/list".to_owned(), ""),

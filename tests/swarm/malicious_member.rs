@@ -12,7 +12,7 @@ use dockless_runtime::Runtime;
 use dockless_store::{piece_bytes, piece_length};
 use dockless_testkit::process::free_port;
 use dockless_testkit::wait::let_pass;
-use dockless_transport::{Discovery, IncomingStream, LookupCounters, NodeKey, PeerStream, Secret, Settings};
+use dockless_transport::{Discovery, IncomingStream, NodeKey, PeerStream, Secret, Settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The response for a method and a path; `None` to never respond.
@@ -101,7 +101,6 @@ impl MaliciousMember {
             is_agent: false,
             zone: String::new(),
             upstreams: Vec::new(),
-            lookups: LookupCounters::default(),
         };
         let (discovery, mut incoming) = Discovery::start(&runtime, settings).await.unwrap();
         let asked = Arc::new(Mutex::new(Vec::new()));

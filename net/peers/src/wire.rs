@@ -328,12 +328,6 @@ pub struct Absentee {
     pub(crate) member_ms: u64,
 }
 
-/// The body of `POST /peer/v1/copies` in protocol 1: asks for a copy of this repository from the sender.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct CopyRequest {
-    pub repository: RepositoryName,
-}
-
 /// The body of `POST /peer/v1/fetch`: fetch a blob from the upstream registry that the repository mirrors.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FetchRequest {
@@ -367,8 +361,7 @@ pub struct Rotation {
     /// The members that may still get the new token with the old secret.
     pub members: Vec<String>,
     /// What the receiver needs to pass the rotation on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gossip: Option<Gossip>,
+    pub gossip: Gossip,
 }
 
 /// The state that travels with a [`Rotation`] as members pass it on.
@@ -382,12 +375,10 @@ pub struct Gossip {
     pub told: Vec<String>,
     /// Whether the member that began the rotation shares the accounts. If so, it also replaces the keys that sign login
     /// tokens when it shuts members out.
-    #[serde(default)]
     pub replaces_keys: bool,
-    /// A hash that identifies the replaced secret. Earlier releases send neither this field nor `generation`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaces: Option<String>,
-    /// What the sender knows about the new secret.
+    /// A hash that identifies the replaced secret.
+    pub replaces: String,
+    /// What the sender knows about the new secret. `None` only before the origin sends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<crate::generation::Generation>,
 }

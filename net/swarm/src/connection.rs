@@ -296,7 +296,6 @@ impl Connection {
             is_agent: self.settings.is_agent,
             zone: self.settings.zone.clone(),
             upstreams: registry.upstream_names(),
-            lookups: self.lookups.clone(),
         };
         self.upstreams.lock().clone_from(&settings.upstreams);
         let (discovery, mut incoming) = self.start_discovery(settings).await?;

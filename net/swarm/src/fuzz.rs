@@ -1,8 +1,8 @@
 //! Entry points for fuzzing: what users type, what members send, and the files of a member.
 
 use dockless_peers::wire::{
-    Change, Changes, CopyRequest, FetchRequest, HandedClaim, Heartbeat, HeartbeatReply, Names, Offer,
-    Receipt, Rotation, Summary,
+    Change, Changes, FetchRequest, HandedClaim, Heartbeat, HeartbeatReply, Names, Offer, Receipt, Rotation,
+    Summary,
 };
 use dockless_peers::{FormerToken, parse_members};
 use serde::Serialize;
@@ -38,7 +38,6 @@ fn message(bytes: &[u8]) {
     round_trip::<Heartbeat>(bytes);
     round_trip::<HeartbeatReply>(bytes);
     round_trip::<Names>(bytes);
-    round_trip::<CopyRequest>(bytes);
     round_trip::<FetchRequest>(bytes);
     round_trip::<crate::builds::choice::BuildAnswer>(bytes);
     round_trip::<Vec<HandedClaim>>(bytes);

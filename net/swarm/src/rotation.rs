@@ -41,7 +41,7 @@ const TOLD_MAX: usize = 256;
 /// This node may then have accepted changes from an excluded machine, so it must ask for the secret like a member that
 /// was offline.
 pub(crate) fn is_overdue(peers: &Peers, sender: &NodeId, rotation: &Rotation) -> bool {
-    let Some(Gossip { generation: Some(generation), age_ms, .. }) = &rotation.gossip else { return false };
+    let Gossip { generation: Some(generation), age_ms, .. } = &rotation.gossip else { return false };
     let due_ms = generation.issued_ms.saturating_add(*age_ms).saturating_add(OVERDUE_AFTER_MS);
     peers.runtime.clock.unix_ms() > due_ms || !peers.member(sender).connected
 }
@@ -81,9 +81,7 @@ pub(crate) async fn spread_rotation(
 ) -> Vec<String> {
     let Rotation { token, mut members, gossip } = rotation;
     members.retain(|id| !generation.excluded.contains_key(id));
-    // A rotation without gossip comes from an earlier release, and is not passed on. Its sender has told all members
-    // itself, and does not say which members it has excluded.
-    let Some(Gossip { age_ms, without, told, replaces_keys, replaces, .. }) = gossip else { return members };
+    let Gossip { age_ms, without, told, replaces_keys, replaces, .. } = gossip;
     let issued_ms = peers.runtime.clock.unix_ms().saturating_sub(age_ms);
     let mut known = trusted_members(peers, generation, issued_ms, &members);
     let ids = known.iter().map(|member| member.node).chain([peers.discovery.id()]);
@@ -100,7 +98,7 @@ pub(crate) async fn spread_rotation(
         replaces,
         generation: Some(generation.clone()),
     };
-    let passed = Rotation { token, members: vouched.clone(), gossip: Some(gossip) };
+    let passed = Rotation { token, members: vouched.clone(), gossip };
     let telling = known
         .iter()
         .map(|member| peers.client.ask(&member.node, post("/peer/v1/rotate", &passed), ROTATED_WITHIN));

@@ -74,11 +74,11 @@ impl Rotator {
             without: excluded.iter().map(|member| member.id.clone()).collect(),
             told: Vec::new(),
             replaces_keys: self.connection.accounts.is_shared(),
-            replaces: Some(fingerprint(&running.token)),
+            replaces: fingerprint(&running.token),
             generation: None,
         };
         let token = self.new_token(&running);
-        let rotation = Rotation { token: token.to_string(), members: Vec::new(), gossip: Some(gossip) };
+        let rotation = Rotation { token: token.to_string(), members: Vec::new(), gossip };
         let switched = self.pass_on(running, own, token, rotation).await;
         switched.map_err(|error| SwarmError::NotSwitched(Box::new(error)))?;
         self.connection.accounts.replace_exposed_keys(self.connection.exclusions()).await?;
@@ -102,13 +102,11 @@ impl Rotator {
         delay: Duration,
     ) -> Result<(), SwarmError> {
         let token: Token = rotation.token.parse()?;
-        let named_secret = rotation.gossip.as_ref().and_then(|gossip| gossip.replaces.clone());
-        let replaced = named_secret.or_else(|| Some(fingerprint(&self.connection.running()?.token)));
         let _changing = self.connection.changing.lock().await;
         let running = self.connection.running().ok_or(SwarmError::Alone)?;
         // Ignore this rotation if another one came first. This node then loses its connections to the members that
         // follow the ignored rotation, and asks them about their secret.
-        let is_outdated = replaced != Some(fingerprint(&running.token));
+        let is_outdated = rotation.gossip.replaces != fingerprint(&running.token);
         if is_outdated
             || running.token.secret == token.secret
             || self.connection.state.is_replaced(&token).await?
@@ -121,7 +119,7 @@ impl Rotator {
         self.connection.runtime.clock.sleep(delay).await;
         // Excluded machines may know the keys that sign login tokens and seal scan results. This node replaces these
         // keys, unless the origin of the rotation does so.
-        let must_replace_keys = rotation.gossip.as_ref().is_some_and(|gossip| !gossip.replaces_keys);
+        let must_replace_keys = !rotation.gossip.replaces_keys;
         self.pass_on(running, sender, token, rotation).await?;
         if must_replace_keys {
             self.connection.accounts.replace_exposed_keys(self.connection.exclusions()).await?;
@@ -137,20 +135,15 @@ impl Rotator {
         token: Token,
         rotation: Rotation,
     ) -> Result<(), SwarmError> {
-        let gossip = rotation.gossip.as_ref();
-        let received = gossip.and_then(|gossip| gossip.generation.clone()).unwrap_or_else(|| {
-            let issued_ms = self
-                .connection
-                .runtime
-                .clock
-                .unix_ms()
-                .saturating_sub(gossip.map_or(0, |gossip| gossip.age_ms));
-            let excluded = gossip.iter().flat_map(|gossip| &gossip.without).map(|id| (id.clone(), issued_ms));
+        let gossip = &rotation.gossip;
+        let received = gossip.generation.clone().unwrap_or_else(|| {
+            let issued_ms = self.connection.runtime.clock.unix_ms().saturating_sub(gossip.age_ms);
+            let excluded = gossip.without.iter().map(|id| (id.clone(), issued_ms));
             Generation { number: 0, issued_ms, excluded: excluded.collect(), ..Generation::default() }
         });
         let own = running.secrets.generation();
         let mut generation = own.successor(&own.vetted(received, &sender));
-        let named = gossip.iter().flat_map(|gossip| &gossip.without);
+        let named = gossip.without.iter();
         generation.witnessed.extend(named.filter(|id| generation.excluded.contains_key(*id)).cloned());
         let members = spread_rotation(&running.peers, rotation, &generation).await;
         self.switch(running, token, members, generation).await

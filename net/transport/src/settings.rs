@@ -45,8 +45,6 @@ pub struct Settings {
     pub zone: String,
     /// The names of the registries that this node mirrors.
     pub upstreams: Vec<String>,
-    /// Counters of lookups.
-    pub lookups: LookupCounters,
 }
 
 /// Metrics of lookups of names and holders.

@@ -8,7 +8,7 @@ use dockless_runtime::{Runtime, timeout};
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::{Discovery, Former, Incoming, LookupCounters, NodeKey, Secret, Settings};
+use crate::{Discovery, Former, Incoming, NodeKey, Secret, Settings};
 
 /// The time limit for what takes some milliseconds on an idle machine.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -31,7 +31,6 @@ fn settings(number: u8, secret: u8, bootstrap: &[SocketAddr]) -> Settings {
         is_agent: false,
         zone: String::new(),
         upstreams: Vec::new(),
-        lookups: LookupCounters::default(),
     }
 }
 

@@ -222,7 +222,7 @@ impl Download {
         let body = match &mut self.body {
             Some(body) => body,
             None => {
-                let path = self.downloader.blob_path(&self.sender, &self.repository, &self.digest);
+                let path = super::holder::blob_path(&self.repository, &self.digest);
                 let mut request = request(Method::GET, &path, Bytes::new());
                 request.headers_mut().extend(dockless_http::range_from(self.offset));
                 let sending = peers.client.send(&self.sender.node, request, limit);

@@ -315,8 +315,7 @@ impl Downloader {
     ) -> Result<Option<u64>, PeerError> {
         // With `linked`, the member reports the blob only if it has the blob in this very repository.
         let linked = if self.is_expected_in(repository, digest) { "" } else { "&linked" };
-        let request =
-            request(Method::HEAD, &(self.blob_path(member, repository, digest) + linked), Bytes::new());
+        let request = request(Method::HEAD, &(blob_path(repository, digest) + linked), Bytes::new());
         // In a rollout, each member asks all others about many layers at once, and cancels most requests. Use the
         // existing libp2p connection, because a new connection for each request would fill the network with handshakes.
         let over_libp2p = if member.connected && member.has_description() {
@@ -366,8 +365,8 @@ impl Downloader {
     pub(super) fn has_suspects(&self, digest: &Digest) -> bool {
         self.peers.connected().iter().any(|member| self.suspects.weight(digest, &member.node) > 0)
     }
+}
 
-    pub(super) fn blob_path(&self, _: &Member, repository: &RepositoryName, digest: &Digest) -> String {
-        format!("/peer/v1/blobs/{digest}?repository={repository}")
-    }
+pub(super) fn blob_path(repository: &RepositoryName, digest: &Digest) -> String {
+    format!("/peer/v1/blobs/{digest}?repository={repository}")
 }
