@@ -91,7 +91,7 @@ async fn a_new_rule_replaces_none_and_says_what_it_keeps() {
     );
     add("team/app", "26 weeks", false).await;
     let stored = on(&node.data(), &["settings", "show"]).expect(0).stdout;
-    assert!(stored.contains("v*") && stored.contains("182d") && !stored.contains("6M"), "{stored}");
+    assert!(stored.contains("v*") && stored.contains("26 weeks") && !stored.contains("6M"), "{stored}");
     on(&node.data(), &["prune", "team/app", "--older-than", "6M"])
         .expect(2)
         .assert_stderr("minutes or months");

@@ -47,7 +47,7 @@ impl<'de> Deserialize<'de> for Patterns {
 }
 
 impl Serialize for Patterns {
-    /// One pattern is a string, as in earlier releases: members compare hashes of their settings.
+    /// One pattern is a string, as in 0.4.0: members compare hashes of their settings.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0.as_slice() {
             [one] => one.serialize(serializer),

@@ -106,8 +106,7 @@ impl Document {
         for key in &KEYS {
             let mut entries: Vec<SettingValue> = Vec::new();
             let written = key.remove(table);
-            for mut value in key.entries_of(written.clone()) {
-                periods::shorten(key.name, &mut value);
+            for value in key.entries_of(written.clone()) {
                 let entry = SettingValue { id: key.id_of(&value), value };
                 match entries.iter().find(|other| other.id == entry.id) {
                     None => entries.push(entry),

@@ -91,12 +91,6 @@ impl Period {
             _ => text.parse(),
         }
     }
-
-    /// The same time in a unit that release 0.2.0 knows, if the text has another one.
-    pub(crate) fn in_short_units(text: &str) -> Option<String> {
-        let is_short = PERIOD_UNITS.iter().any(|(name, _)| name.eq_ignore_ascii_case(split(text).1));
-        duration(text).filter(|_| !is_short).map(|time| Self(time).to_string())
-    }
 }
 
 /// Writes `amount` in the largest unit that divides it.
@@ -283,9 +277,9 @@ mod tests {
             assert_eq!(text.parse::<Period>(), Ok(Period(Duration::from_millis(ms))), "{text}");
         }
         for (text, days) in [("180 days", 180), ("26w", 182), ("6 Months", 180), ("1y", 365), ("1 week", 7)] {
-            assert_eq!(Period::in_short_units(text), Some(format!("{days}d")));
+            assert_eq!(text.parse(), Ok(Period(Duration::from_secs(days * 86_400))));
         }
-        assert_eq!(("6M".parse(), Period::in_short_units("6M")), (Period::unambiguous("6 min"), None));
+        assert_eq!("6M".parse(), Period::unambiguous("6 min"));
         assert_eq!(Period::unambiguous("6M"), Err(InvalidPeriod::Ambiguous("6".to_owned())));
         assert_eq!("Never".parse(), Ok(PeriodOrNever(None)));
         assert_eq!("1d".parse(), Ok(PeriodOrNever(Some(Duration::from_secs(86_400)))));

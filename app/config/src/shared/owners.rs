@@ -62,9 +62,8 @@ impl OwnEdit {
     }
 
     fn checked(&self, key: &SharedKey, value: &serde_json::Value) -> Result<Value, ConfigError> {
-        let mut value = Value::try_from(value)
+        let value = Value::try_from(value)
             .map_err(|_| invalid("`value` has a null; leave that field out".to_owned()))?;
-        super::periods::shorten(key.name, &mut value);
         let name = &self.organisation;
         if owner_of(&value) != Some(name) {
             return Err(invalid(format!(

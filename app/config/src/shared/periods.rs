@@ -8,22 +8,6 @@ use crate::ConfigError;
 use crate::retention::DELETING;
 use crate::units::{InvalidPeriod, Period};
 
-/// The endings of the names of all fields with a time.
-const ENDINGS: [&str; 5] = ["_within", "_after", "_for", "every", "grace"];
-
-/// Rewrites the times in the value of `name`, so that members of an earlier release can read them.
-pub(super) fn shorten(name: &str, value: &mut Value) {
-    match value {
-        Value::Table(fields) => fields.iter_mut().for_each(|(name, value)| shorten(name, value)),
-        Value::String(text) if ENDINGS.iter().any(|ending| name.ends_with(ending)) => {
-            if let Some(short) = Period::in_short_units(text) {
-                *text = short;
-            }
-        }
-        _ => {}
-    }
-}
-
 /// A sentence for each time in the value of `name` that deletes, and that may have been meant as months.
 fn ambiguous(name: &str, value: &Value) -> Vec<String> {
     match value {

@@ -35,7 +35,7 @@ struct Row {
     value: Value,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     position: Option<u64>,
-    /// The name of a rule. Earlier releases would refuse it in the value.
+    /// The name of a rule, which stored rows have beside the value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     name: Option<Value>,
 }

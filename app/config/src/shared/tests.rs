@@ -64,7 +64,7 @@ fn a_rule_keeps_its_id_through_edits_and_moves() {
     store(&mut rows, &[retention("new", "x", 6), retention("", "team/**", 1)].concat());
     assert!(ids(&rows)[0] == first[0] && !first.contains(&ids(&rows)[1]));
     let row = &rows.0[&format!("settings/gc.retention/{}", first[0])];
-    assert!(row.ends_with(r#","name":"new"}"#), "earlier releases refuse a name in the value: {row}");
+    assert!(row.ends_with(r#","name":"new"}"#), "the name is stored beside the value: {row}");
 }
 
 #[test]
