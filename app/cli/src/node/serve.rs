@@ -115,15 +115,12 @@ pub(crate) struct Serve {
     /// Become a member of a swarm or cluster, a guest or an agent, as the token says
     ///
     /// `dockless swarm token` and `dockless cluster token` print it on a member. A guest or an agent needs it at each start.
-    #[arg(long, value_name = "TOKEN", conflicts_with_all = ["swarm_token", "agent_token"])]
+    // The upgrade steps of 0.4.0 show the alias.
+    #[arg(long, value_name = "TOKEN", alias = "swarm-token")]
     join: Option<String>,
-    #[arg(long, value_name = "TOKEN", hide = true)]
-    swarm_token: Option<String>,
     /// A server for an agent in place of the one in its token, such as `https://a.lan:5000`; may be given several times
     #[arg(long, value_name = "URL")]
     agent_of: Vec<String>,
-    #[arg(long, value_name = "TOKEN", hide = true)]
-    agent_token: Option<String>,
     /// Run as the volume plugin `dockless` of docker and podman; needs root
     ///
     /// This is the default for a node that runs as root with the default data directory.
@@ -277,14 +274,8 @@ impl Serve {
         if let Some(token) = &self.join {
             set(Role::of(token)?.key(), Value::String(token.clone()));
         }
-        if let Some(token) = &self.swarm_token {
-            set("swarm.token", Value::String(token.clone()));
-        }
         if !self.agent_of.is_empty() {
             set("agent.servers", Value::Array(self.agent_of.iter().cloned().map(Value::String).collect()));
-        }
-        if let Some(token) = &self.agent_token {
-            set("agent.token", Value::String(token.clone()));
         }
         if self.volume_plugin {
             set("volumes.plugin", Value::Boolean(true));
