@@ -5,7 +5,6 @@ use std::sync::Arc;
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
-use dockless_common::query::percent_decode;
 use dockless_common::telemetry::audit::Preview;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::ErrorCode;
@@ -229,8 +228,7 @@ pub(super) async fn answer(
 
 /// The change of the rule that a path names.
 fn edit_of_rule(route: &Route, value: Option<serde_json::Value>) -> SettingsEdit {
-    // Earlier releases needed a slash in a name to be escaped twice.
-    let id = route.get("rule").map(|id| percent_decode(id, false).unwrap_or_else(|| id.to_owned()));
+    let id = route.get("rule").map(str::to_owned);
     if let Some(organisation) = route.get("organisation").map(str::to_owned) {
         return SettingsEdit::Own { organisation, kind: route.part("kind").to_owned(), id, value };
     }

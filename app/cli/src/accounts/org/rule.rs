@@ -70,7 +70,7 @@ impl Rule {
         let Some((kind, name)) = self.kind.as_ref().zip(self.name.as_ref()) else { return self.list().await };
         let mode = if self.dry_run { Mode::DryRun } else { Mode::of(self.yes) };
         if self.rm {
-            let request = op::RemoveOwnRule::at(organisation, kind, name.replace('%', "%25"));
+            let request = op::RemoveOwnRule::at(organisation, kind, name);
             let removed = node.connect().await?.ask(request.with("dry_run", self.dry_run)).await?;
             return settings::report(node, &removed, mode, false);
         }
