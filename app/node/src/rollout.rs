@@ -36,8 +36,8 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(2);
 /// The paths that only ask whether the process lives.
 const PROBES: [&str; 3] = ["/", "/healthz", "/debug/health"];
 
-const CANNOT_PASS_ON: &str = "another process uses the data directory and takes no requests from this one, because it is an \
-                              earlier release or on another machine; this one takes over when that one has stopped";
+const CANNOT_PASS_ON: &str = "another process uses the data directory and takes no requests from this one, because it is on \
+                              another machine; this one takes over when that one has stopped";
 
 const BUCKET_IN_USE: &str = "another node uses the bucket; this one takes over when that one has stopped";
 

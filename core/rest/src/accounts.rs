@@ -53,7 +53,6 @@ pub struct UserRow {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub administrator_by_group: bool,
     /// The latest login or request at any member that answers, in milliseconds since 1970; null if none is recorded.
-    #[serde(default)]
     pub last_used_ms: Option<u64>,
 }
 
@@ -177,7 +176,6 @@ pub struct TokenRow {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
     /// Its latest use at any member that answers, in milliseconds since 1970; null if none is recorded.
-    #[serde(default)]
     pub last_used_ms: Option<u64>,
 }
 
@@ -227,9 +225,8 @@ pub struct MadeToken {
     pub token: Option<String>,
     /// The secret access key for object storage.
     pub signing_secret: Option<String>,
-    /// Whether this node serves object storage. Earlier releases do not say.
-    #[serde(default)]
-    pub object_storage: Option<bool>,
+    /// Whether this node serves object storage.
+    pub object_storage: bool,
     /// When it expires, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
     /// The id of the token with which it was created, and with which it ends.

@@ -34,7 +34,6 @@ pub struct Change {
     /// The manifest.
     pub digest: Option<Digest>,
     /// The user or robot that made it; null if the registry did, or if that is unknown.
-    #[serde(default)]
     pub user: Option<String>,
     /// Whether the repository mirrors an upstream, so that a push is an image that was cached.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -59,7 +58,6 @@ pub struct Pulls {
     /// The same, grouped by image and client.
     pub images: Vec<ImagePull>,
     /// The tags that were served, and the pushes that were acknowledged, without confirmation.
-    #[serde(default)]
     pub unconfirmed: Vec<UnconfirmedRow>,
 }
 
@@ -105,7 +103,6 @@ pub struct PullRow {
     /// The bytes that were sent.
     pub sent: u64,
     /// The bytes that the node did not have to download for it, thanks to a delta.
-    #[serde(default)]
     pub saved: u64,
     /// The client.
     #[serde(flatten)]
@@ -130,7 +127,6 @@ pub struct ImagePull {
     /// The bytes that were sent.
     pub sent: u64,
     /// The bytes that the node did not have to download for them, thanks to deltas.
-    #[serde(default)]
     pub saved: u64,
     /// Their sources.
     pub from: Vec<String>,

@@ -29,7 +29,6 @@ pub struct Server {
     /// The certificate that clients must trust, in PEM format.
     pub authority: Option<String>,
     /// The value of the server's setting `swarm.zone`; empty if that is not set.
-    #[serde(default)]
     pub zone: String,
 }
 
@@ -45,15 +44,13 @@ pub struct Publicity {
     pub is_private: bool,
     /// The image that the tag points to, whether or not it is public. The number is the time at which the tag began to
     /// point to that image, in the format of `since_ms`.
-    #[serde(default)]
     pub tagged: Option<(Digest, u64)>,
     /// The image that has this tag in the container engine of the agent's machine.
-    #[serde(default)]
     pub in_engine: Option<Digest>,
     /// Whether the upstream last accepted or refused the login that the asking agent names in its request.
-    #[serde(default)]
     pub consent: Option<Consent>,
     /// When the agents first had the image in `tagged`, or else that in `in_engine`, in milliseconds since 1970.
+    /// 0.4.0 does not send it.
     #[serde(default)]
     pub cached_ms: Option<u64>,
 }

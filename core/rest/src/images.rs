@@ -45,19 +45,14 @@ pub struct Details {
     /// Signatures, scan results and other attachments.
     pub referrers: Vec<ReferrerRow>,
     /// Its signers, its encryption, and the verdict of the trust policy.
-    #[serde(default)]
     pub trust: TrustReport,
     /// Its kind, and what its labels say.
-    #[serde(default)]
     pub about: About,
     /// What the scans of this node say about it.
-    #[serde(default)]
     pub scans: ScanSummary,
     /// Its pulls from this node.
-    #[serde(default)]
     pub pulls: PullCount,
     /// Who can pull it.
-    #[serde(default)]
     pub audience: Audience,
     /// Absent for an index and for other artifacts than images.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,16 +61,6 @@ pub struct Details {
     pub annotations: Value,
     /// The whole manifest.
     pub manifest: Value,
-}
-
-impl Details {
-    /// Whether the node has sent `trust`, `about`, `scans`, `pulls` and `audience`. Earlier releases do not send
-    /// them. The fields then hold default values, which say nothing about the manifest.
-    #[must_use]
-    pub fn is_assessed(&self) -> bool {
-        // A node that sends these fields always sets `kind`.
-        !self.about.kind.is_empty()
-    }
 }
 
 /// A blob or manifest that a manifest references.

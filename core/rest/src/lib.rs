@@ -1,8 +1,8 @@
 //! The operations, requests and responses of the REST API. The server, the command line, the web console and the
 //! OpenAPI document all use these definitions.
 //!
-//! The command line also talks to nodes of earlier releases. Therefore a new field of a response needs a default value,
-//! and a new field of a request must not be serialised unless it is used.
+//! The command line also talks to nodes of the previous release. Therefore a new field of a response needs a default value
+//! for one release, and a new field of a request must not be serialised unless it is used.
 //!
 //! The doc comments of types that derive `JsonSchema` become the descriptions in the OpenAPI document.
 

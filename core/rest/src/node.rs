@@ -42,16 +42,12 @@ pub struct Problem {
     /// A sentence for people.
     pub message: String,
     /// What the node cannot do: `warning` if it stays ready, `changes`, `pulls`, or `restart` if only that helps.
-    #[serde(default)]
     pub impact: String,
     /// When the node noticed it, in milliseconds since 1970.
-    #[serde(default)]
     pub since_ms: u64,
     /// What follows from it.
-    #[serde(default)]
     pub effect: String,
     /// What the operator should do.
-    #[serde(default)]
     pub remedy: String,
 }
 
@@ -61,14 +57,12 @@ pub struct Status {
     /// The version of the program.
     pub version: String,
     /// The commit that it was built from; null if that is unknown.
-    #[serde(default)]
     pub commit: Option<String>,
     /// The data directory.
     pub data: PathBuf,
     /// The addresses on which it listens.
     pub listeners: Vec<String>,
     /// Further `HOST:PORT` that the operator has declared to be this node's.
-    #[serde(default)]
     pub names: Vec<String>,
     /// The time since its start.
     pub uptime_ms: u64,
@@ -79,7 +73,6 @@ pub struct Status {
     /// What the operator should fix in either case.
     pub warnings: Vec<String>,
     /// The reasons and the warnings, each with its time, effect and remedy.
-    #[serde(default)]
     pub problems: Vec<Problem>,
     /// Whether clients must log in.
     pub login: bool,
@@ -90,7 +83,6 @@ pub struct Status {
     /// The registries that it mirrors.
     pub upstreams: Vec<UpstreamStatus>,
     /// The rules that copy images to and from other registries.
-    #[serde(default)]
     pub replication: Vec<crate::replication::RuleStatus>,
     /// The disk of the data directory; null if its free space is unknown.
     pub disk: Option<DiskStatus>,
@@ -99,10 +91,8 @@ pub struct Status {
     /// The latest verification of all blobs.
     pub scrub: ScrubProgress,
     /// When the last complete backup of any member ended, in milliseconds since 1970; null if there was none.
-    #[serde(default)]
     pub last_backup_ms: Option<u64>,
     /// The long work that is running.
-    #[serde(default)]
     pub jobs: Vec<RunningJob>,
     /// Present if the node is a guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -54,7 +54,6 @@ pub struct ClusterStatus {
     /// Its nodes.
     pub members: Vec<ClusterMember>,
     /// What the operator should correct, as sentences.
-    #[serde(default)]
     pub problems: Vec<String>,
 }
 
@@ -75,7 +74,7 @@ pub struct ClusterMember {
     pub applied: Option<u64>,
     /// Blobs, and chunks of volumes, that it still has to replicate.
     pub missing_blobs: Option<u64>,
-    /// Whether it keeps up with a leader. Earlier releases do not send it.
+    /// Whether it keeps up with a leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub following: Option<bool>,
     /// Its release, if it answers and announces one.
@@ -105,23 +104,19 @@ pub struct SwarmStatus {
 }
 
 /// The part of a node in its swarm.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Membership {
     /// The version of its protocol between members.
-    #[serde(default)]
     pub protocol: u32,
     /// Its id.
     pub id: String,
     /// Its name.
     pub name: String,
     /// `storage` or `cache`; `guest` if the swarm is that of the guests.
-    #[serde(default)]
     pub role: String,
     /// Whether the directories of the swarm list everything that it has.
-    #[serde(default)]
     pub established: bool,
     /// Whether it is short of disk space.
-    #[serde(default)]
     pub crowded: bool,
     /// Its zone; empty if it has none.
     pub zone: String,
@@ -130,53 +125,39 @@ pub struct Membership {
     /// The other members that it knows.
     pub members: Vec<SwarmMember>,
     /// Whether it is an agent, which has no accounts to share.
-    #[serde(default)]
     pub agent: bool,
     /// Whether it has the accounts and settings of the swarm, and not its own.
-    #[serde(default)]
     pub shares_accounts: bool,
     /// Whether clients wait until it has the latest changes of these.
-    #[serde(default)]
     pub catching_up: bool,
     /// Why it refuses clients, if it does.
-    #[serde(default)]
     pub accounts_problem: Option<String>,
     /// The accounts that are disabled because another one had their name first.
-    #[serde(default)]
     pub name_conflicts: Vec<NameConflict>,
     /// The number of replicas that each repository should have.
     pub copies: usize,
     /// The number of under-replicated repositories.
     pub too_few_copies: usize,
     /// The number of repositories that are private or not shared, and so are never replicated.
-    #[serde(default)]
     pub unshared: usize,
     /// The number of repositories that rely on replicas on members that are away.
-    #[serde(default)]
     pub copies_away: usize,
     /// The first hundred under-replicated repositories.
     pub repositories: Vec<ReplicaCount>,
     /// Whether all that it shares, including deletions and accounts, has its replicas on members that answer now: `copies`
     /// of them, or one on each storage member if there are fewer.
-    #[serde(default)]
     pub copied: bool,
     /// Whether it is a new member that has yet to get its share of the replicas.
-    #[serde(default)]
     pub filling: bool,
     /// Whether the other members have excluded it.
-    #[serde(default)]
     pub excluded: bool,
     /// The number of repositories that it has brought, and not yet compared with those of the swarm.
-    #[serde(default)]
     pub uncompared: usize,
     /// The number of tags that its join has changed, for a week.
-    #[serde(default)]
     pub replaced: usize,
     /// The first thousand of them.
-    #[serde(default)]
     pub replaced_tags: Vec<ReplacedTag>,
     /// The latest hundred immutable tags that another member has changed within 30 days.
-    #[serde(default)]
     pub tag_conflicts: Vec<ContestedTag>,
 }
 
@@ -205,7 +186,6 @@ pub struct Rotated {
     /// The secret, with addresses of members.
     pub token: String,
     /// The members that do not get it.
-    #[serde(default)]
     pub excluded: Vec<ExcludedMember>,
 }
 
@@ -248,10 +228,8 @@ pub struct SwarmMember {
     /// Whether users log in to it.
     pub accounts: bool,
     /// Whether it has the accounts and settings of the swarm, and not its own.
-    #[serde(default)]
     pub shares_accounts: bool,
     /// `storage` or `cache`.
-    #[serde(default)]
     pub role: String,
     /// Its zone; empty if it has none.
     pub zone: String,
@@ -262,7 +240,6 @@ pub struct SwarmMember {
     /// Whether there is a connection on which it answers.
     pub connected: bool,
     /// Whether it counts as running, although there is no connection.
-    #[serde(default)]
     pub idle: bool,
     /// Whether the connection passes a relay.
     pub relayed: bool,
@@ -289,7 +266,6 @@ pub struct SwarmRepositories {
     /// Sorted by name.
     pub repositories: Vec<RepositoryName>,
     /// Those of them of which this node has no whole replica.
-    #[serde(default)]
     pub elsewhere: Vec<RepositoryName>,
 }
 
@@ -322,7 +298,7 @@ pub struct Transfer {
 pub struct Rollout {
     /// The nodes that answered, the one that was asked first.
     pub nodes: Vec<NodeProgress>,
-    /// The members that were asked and did not answer in time, or run an earlier release.
+    /// The members that were asked and did not answer in time.
     pub silent: Vec<String>,
     /// The number of reachable members that were not asked.
     pub unasked: usize,
@@ -338,10 +314,8 @@ pub struct NodeProgress {
     /// The layers of the rollout that it has stored.
     pub stored: Vec<Digest>,
     /// The bytes that it has received in the last 30 to 60 minutes, by the member that sent them.
-    #[serde(default)]
     pub received: BTreeMap<String, u64>,
-    /// The number of its repositories that have lacked replicas for some seconds. Earlier releases do not send it.
-    #[serde(default)]
+    /// The number of its repositories that have lacked replicas for some seconds.
     pub lacking_replicas: Option<usize>,
 }
 
@@ -359,10 +333,8 @@ pub struct Left {
     /// Always true.
     pub left: bool,
     /// The number of its repositories that were never replicated.
-    #[serde(default)]
     pub unshared: usize,
     /// The repositories of its volumes, which stay on its machine.
-    #[serde(default)]
     pub volumes: Vec<RepositoryName>,
 }
 
@@ -407,7 +379,6 @@ pub struct MergePlan {
     /// The members that keep separate accounts, each with the reason.
     pub left_out: Vec<String>,
     /// What follows for the repositories of each side; empty once it is carried out.
-    #[serde(default)]
     pub effects: Vec<crate::settings::Effect>,
 }
 

@@ -21,7 +21,6 @@ pub struct Images {
     /// Their names.
     pub images: Vec<Image>,
     /// The lists that could not be read, one sentence for each. They may have more images.
-    #[serde(default)]
     pub unlisted: Vec<String>,
 }
 
@@ -60,7 +59,6 @@ pub struct ImageBlobs {
     /// Configs and layers.
     pub blobs: Vec<Blob>,
     /// Why the image will not be as requested even with these blobs, one sentence for each reason.
-    #[serde(default)]
     pub problems: Vec<String>,
 }
 

@@ -145,7 +145,7 @@ pub struct TagRow {
     pub immutable: bool,
     /// The size of the image in bytes.
     pub size: Option<u64>,
-    /// The pulls of its manifest from this node. Earlier releases do not send them.
+    /// The pulls of its manifest from this node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pulls: Option<PullCount>,
     /// The worst state of its scans.

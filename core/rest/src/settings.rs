@@ -27,7 +27,6 @@ pub struct StoredSettings {
     /// What the operator should correct.
     pub problems: Vec<String>,
     /// The entries of all lists and the login providers, with their ids.
-    #[serde(default)]
     pub rules: Vec<StoredRule>,
 }
 
@@ -123,7 +122,6 @@ pub struct AppliedSettings {
     /// Empty if they were the same.
     pub changes: Vec<Change>,
     /// What follows from them.
-    #[serde(default)]
     pub effects: Vec<Effect>,
     /// The results of `test`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -171,7 +169,6 @@ pub struct RuleStates {
 
 /// How a rule is doing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct RuleState {
     /// The list of the rule.
     pub key: String,

@@ -120,7 +120,6 @@ pub struct PlannedManifest {
     /// The first hundred of its tags.
     pub tags: Vec<Tag>,
     /// Its tags that the next collection deletes, also if the manifest is kept.
-    #[serde(default)]
     pub expired_tags: Vec<Tag>,
     /// The time of its deletion, in milliseconds since 1970; null if it is kept.
     pub goes_at_ms: Option<u64>,
@@ -157,10 +156,8 @@ pub struct Pruned {
     /// The number of tags that are kept.
     pub kept: u64,
     /// The manifests without a tag that were deleted, or would be. Their platforms and referrers are not listed.
-    #[serde(default)]
     pub untagged: Vec<Digest>,
     /// The size of the files that were deleted with them.
-    #[serde(default)]
     pub bytes: u64,
 }
 
@@ -203,7 +200,6 @@ pub struct BackupSnapshot {
     /// The index of its last change.
     pub snapshot: u64,
     /// Whether blobs without a file are in a bucket.
-    #[serde(default)]
     pub has_bucket: bool,
     /// What the bucket lacks. Absent without a bucket, and if the node has not checked it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -221,8 +217,7 @@ pub struct BackupSnapshot {
 pub struct BackupOfSwarm {
     /// The members, repositories and images that are missing or incomplete, with the reason.
     pub left_out: Vec<(String, String)>,
-    /// The volumes of the other members, which the caller must copy. Absent if the release of the node does not ask for
-    /// them.
+    /// The volumes of the other members, which the caller must copy. 0.4.0 does not send them.
     #[serde(default)]
     pub volumes: Option<Vec<MemberVolume>>,
 }

@@ -39,7 +39,6 @@ pub struct Status {
     /// What keeps it from working on this host, with the fix.
     pub problem: Option<String>,
     /// Its chunks that are missing or damaged on this node. A member copies them from the others.
-    #[serde(default)]
     pub missing_chunks: u64,
 }
 

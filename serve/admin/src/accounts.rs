@@ -240,7 +240,7 @@ async fn add_token(node: &Node<'_>, call: &mut Call<'_>) -> Result<Response<Resp
         user: made.user.clone(),
         token: Some(made.secret).filter(|secret| !secret.is_empty()),
         signing_secret: call.access.signing_secret(&made.id).await,
-        object_storage: Some(node.facts.has_objects),
+        object_storage: node.facts.has_objects,
         expires_ms: made.expires_ms,
         parent: made.parent,
     })?;

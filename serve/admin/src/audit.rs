@@ -87,8 +87,6 @@ pub async fn events(
     }
     // Before the last event of a member that has more, the list would have gaps.
     events.retain(|event| Some(position(event)) >= complete_from);
-    // Earlier releases do not filter by kind.
-    events.retain(|event| filter.wants_kind_of(event));
     events.sort_by_cached_key(|event| std::cmp::Reverse((position(event), event.summary.clone())));
     events.dedup_by(|one, other| position(one) == position(other) && one.summary == other.summary);
     let next = if events.len() > n { events[..n].last().map(position) } else { complete_from };

@@ -297,17 +297,21 @@ mod tests {
             ..SwarmMember::default()
         };
         let away = SwarmMember { id: "cccccccccccc".to_owned(), ..SwarmMember::default() };
-        let swarm = json!({
-            "id": "aaaaaaaaaaaa", "name": "one", "zone": "", "addresses": [], "copies": 3, "too_few_copies": 1,
-            "repositories": [{ "name": "you/app", "copies": 1 }], "members": [two, away],
-        });
+        let swarm = Membership {
+            id: "aaaaaaaaaaaa".to_owned(),
+            name: "one".to_owned(),
+            copies: 3,
+            too_few_copies: 1,
+            repositories: from_value(json!([{ "name": "you/app", "copies": 1 }])).unwrap(),
+            members: vec![two, away],
+            ..Membership::default()
+        };
         let transfer = json!({
             "digest": dockless_oci::Digest::sha256(b""), "repository": "you/app", "size": 4096, "held": 1024,
             "received": { "two bbbbbbbb": 1024 }, "sent": {},
         });
         let report = json!({ "node": "one aaaaaaaa", "transfers": [transfer], "stored": [], "received": { "two bbbbbbbb": 2048 } });
-        let text =
-            of_swarm(&from_value(swarm).unwrap(), &[from_value(report).unwrap()], &html! {}).into_string();
+        let text = of_swarm(&swarm, &[from_value(report).unwrap()], &html! {}).into_string();
         for part in [
             "&lt;b&gt;two",
             "connected, 0.5 ms",
@@ -327,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_cluster_without_a_majority_says_so() {
-        let cluster = json!({ "joined": true, "writable": false, "members": [
+        let cluster = json!({ "joined": true, "writable": false, "problems": [], "members": [
             { "id": "1", "name": "a", "own": true, "connected": true, "role": "follower", "missing_blobs": 3, "addresses": [] },
             { "id": "2", "name": "b", "own": false, "connected": false, "role": "follower", "missing_blobs": null, "addresses": [] },
         ] });

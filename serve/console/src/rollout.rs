@@ -94,7 +94,7 @@ pub(super) fn section(rollout: &Rollout) -> Markup {
             @if !rollout.silent.is_empty() {
                 p class="faint name" {
                     "No report from " (Vec::from_iter(rollout.silent.iter().map(|label| name(rollout, label))).join(", "))
-                    ": too slow, or of an earlier release."
+                    ": too slow."
                 }
             }
             @if rollout.unasked > 0 { p class="faint" { "Not asked: " (count(rollout.unasked as u64, "further member")) "." } }
@@ -175,10 +175,11 @@ mod tests {
                     "received": { "<b>a</b> aaaaaaaa": held }, "sent": { "f ffffffff": 512 } })
         };
         let rollout = json!({ "silent": ["b eeeeeeee"], "unasked": 2, "nodes": [
-            { "node": "<b>a</b> aaaaaaaa", "transfers": [], "stored": [one, two] },
-            { "node": "b bbbbbbbb", "transfers": [transfer(&two, 1024)], "stored": [one] },
-            { "node": "c cccccccc", "transfers": [transfer(&one, u64::MAX), transfer(&two, 7)], "stored": [] },
-            { "node": "bystander dddddddd", "transfers": [], "stored": [] },
+            { "node": "<b>a</b> aaaaaaaa", "transfers": [], "stored": [one, two], "received": {} },
+            { "node": "b bbbbbbbb", "transfers": [transfer(&two, 1024)], "stored": [one], "received": {} },
+            { "node": "c cccccccc", "transfers": [transfer(&one, u64::MAX), transfer(&two, 7)], "stored": [],
+              "received": {} },
+            { "node": "bystander dddddddd", "transfers": [], "stored": [], "received": {} },
         ] });
         let text = section(&from_value(rollout).unwrap()).into_string();
         for part in [

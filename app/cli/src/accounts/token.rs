@@ -274,7 +274,7 @@ async fn send(node: &NodeArgs, body: &NewToken) -> Result<(), Failure> {
         ));
     }
     if let Some(secret) = &answer.signing_secret
-        && answer.object_storage != Some(false)
+        && answer.object_storage
     {
         output::note(&format!("for object storage: access key id {}, secret access key {secret}", answer.id));
     }

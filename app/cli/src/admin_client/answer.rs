@@ -17,7 +17,7 @@ use super::AdminClient;
 const PAGE_ITEMS: usize = 1000;
 
 /// A response that is serialised as the node sent it. So `--json` neither drops the fields of a later release, nor
-/// invents those that an earlier one lacks.
+/// invents those that the previous one lacks.
 pub(crate) struct Received<T> {
     response: T,
     json: Value,

@@ -31,7 +31,7 @@ pub(crate) async fn follow<T>(
     }
 }
 
-/// Returns if this user may not see the jobs, or the node is of an earlier release.
+/// Returns if this user may not see the jobs.
 async fn watch(node: &NodeArgs, name: &str) -> Result<(), Failure> {
     let clock = Runtime::real().clock;
     clock.sleep(LOOK_EVERY).await;

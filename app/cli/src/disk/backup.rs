@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use dockless_backup::backup::{Copied, LeftOut, Origin, Retention, destination};
-use dockless_config::failure::{Exit, Failure};
+use dockless_config::failure::Failure;
 use dockless_registry::BACKUP_JOB;
 use dockless_rest::operations as op;
 use dockless_rest::storage::{BackupEnd, BackupSnapshot, BackupTime, MemberVolume};
@@ -115,6 +115,7 @@ fn origin_of(data: &Path, begun: &BackupSnapshot) -> Result<Origin, Failure> {
     });
     let mut left_out = Vec::from_iter(begun.swarm.iter().flat_map(|swarm| swarm.left_out.clone()));
     left_out.extend(begun.volumes.iter().flat_map(|volumes| volumes.left_out.clone()));
+    // 0.4.0 does not ask them.
     let has_asked_members = begun.swarm.as_ref().is_some_and(|swarm| swarm.volumes.is_some());
     if !has_asked_members && (origin.is_member(&RealDisk) || RealDisk.stat(&data.join("raft")).is_ok()) {
         let why =
@@ -127,10 +128,8 @@ fn origin_of(data: &Path, begun: &BackupSnapshot) -> Result<Origin, Failure> {
 
 /// Tells the node, for its status. The backup is good also if that fails, as on a read-only node.
 async fn note_end(client: &mut AdminClient) {
-    match client.tell::<_, BackupTime>(op::NoteBackup::at(), &BackupEnd::default()).await {
-        // An earlier release does not know the request.
-        Ok(_) | Err(Failure { exit: Exit::NotFound, .. }) => {}
-        Err(failure) => output::note(&format!("the status will not show this backup: {}", failure.message)),
+    if let Err(failure) = client.tell::<_, BackupTime>(op::NoteBackup::at(), &BackupEnd::default()).await {
+        output::note(&format!("the status will not show this backup: {}", failure.message));
     }
 }
 

@@ -132,8 +132,7 @@ pub(crate) async fn connect(data: &Path) -> Result<Client, Failure> {
         Err(error) => {
             // It says what is wrong when no node runs here.
             AdminClient::connect(data).await?;
-            Err(Failure::from(error)
-                .hint("the node may be an older release; its log says if it cannot create the socket"))
+            Err(Failure::from(error).hint("the node's log says if it cannot create the socket"))
         }
     }
 }

@@ -130,7 +130,7 @@ impl Trust {
         let mut authority = certificate::describe(certificate)?;
         self.check_fingerprint(&authority)?;
         served::would_be_accepted(runtime, &self.host, &chain, certificate)?;
-        // Nodes of earlier releases, and those behind NAT, send a certificate with further names, which the constraints refuse.
+        // Nodes behind NAT send a certificate with further names, which the constraints refuse.
         authority.constrained_pem = dockless_tls::constrained_authority(certificate, self.host.name())
             .filter(|constrained| served::would_be_accepted(runtime, &self.host, &chain, constrained).is_ok())
             .map(|constrained| dockless_tls::certificate_pem(&constrained));

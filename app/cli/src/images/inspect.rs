@@ -119,21 +119,19 @@ fn fields(answer: &Details) -> Vec<about::Field> {
         ("subject", answer.subject.as_ref().map(ToString::to_string)),
         ("tags", list(&answer.tags)),
     ];
-    if answer.is_assessed() {
-        let trust = &answer.trust;
-        let verdict = match trust.verdict {
-            Verdict::Unchecked => "unchecked",
-            Verdict::Allowed => "allowed",
-            Verdict::Warned => "warned",
-            Verdict::Refused => "refused",
-            Verdict::Unknown => "unknown",
-        };
-        let reason = trust.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        fields.push(("policy", trust.policy.as_ref().map(|_| format!("{verdict}{reason}"))));
-        fields.push(("encrypted", list(&trust.encryption.schemes)));
-        fields.extend(about::of_image(answer));
-        fields.extend(about::of_use(answer.pulls, &answer.audience));
-    }
+    let trust = &answer.trust;
+    let verdict = match trust.verdict {
+        Verdict::Unchecked => "unchecked",
+        Verdict::Allowed => "allowed",
+        Verdict::Warned => "warned",
+        Verdict::Refused => "refused",
+        Verdict::Unknown => "unknown",
+    };
+    let reason = trust.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    fields.push(("policy", trust.policy.as_ref().map(|_| format!("{verdict}{reason}"))));
+    fields.push(("encrypted", list(&trust.encryption.schemes)));
+    fields.extend(about::of_image(answer));
+    fields.extend(about::of_use(answer.pulls, &answer.audience));
     for (name, value) in answer.annotations.as_object().into_iter().flatten() {
         fields.push(("annotation", Some(format!("{name}={}", value.as_str().unwrap_or_default()))));
     }
@@ -183,28 +181,32 @@ mod tests {
         text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect()
     }
 
-    /// A response of a release that sends no trust, scans, pulls and audience.
-    fn earlier_response() -> serde_json::Value {
+    fn response() -> serde_json::Value {
         json!({
             "repository": "a/b", "digest": digest(1), "media_type": "m", "artifact_type": null, "size": 2048,
             "source": null, "subject": null, "tags": ["v1", "latest"], "annotations": { "k": "v\u{1b}[2J" },
             "references": [{ "digest": digest(2), "size": 10, "kind": "blob", "held": false, "foreign": false }],
             "references_total": 3, "manifest": {},
             "referrers": [{ "digest": digest(3), "size": 11, "media_type": "m", "artifact_type": "sig" }],
+            "trust": { "verdict": "unchecked", "signatures": [],
+                       "encryption": { "layers": 1, "encrypted_layers": 0, "schemes": [] } },
+            "about": { "kind": "image" }, "scans": { "scans": [] }, "pulls": { "count": 0 },
+            "audience": { "visibility": "private", "by_configuration": false },
         })
     }
 
     #[test]
     fn a_manifest_is_shown_with_its_references() {
-        let expected = "repository a/b\ndigest sha256:1\ntype m\nsize 2.00 KiB\ntags v1, latest\nannotation k=v\\u{1b}[2J\n\
+        let expected = "repository a/b\ndigest sha256:1\ntype m\nsize 2.00 KiB\ntags v1, latest\n\
+                        kind image\nsigned no\npulls 0\nvisibility private\nannotation k=v\\u{1b}[2J\n\
                         \nrefers to\nDIGEST SIZE KIND\nsha256:2 10 B blob (not held)\nand 2 more\n\
                         \nreferred to by\nDIGEST SIZE KIND\nsha256:3 11 B sig\n";
-        assert_eq!(compact(&shown(&from_value(earlier_response()).unwrap())), expected);
+        assert_eq!(compact(&shown(&from_value(response()).unwrap())), expected);
     }
 
     #[test]
     fn json_has_exactly_the_fields_that_the_node_sent() {
-        let mut sent = earlier_response();
+        let mut sent = response();
         sent["of_a_later_release"] = json!(1);
         let received: Received<Details> = from_value(sent.clone()).unwrap();
         assert_eq!(serde_json::to_value(received).unwrap(), sent);

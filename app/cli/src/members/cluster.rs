@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn the_status_names_the_leader_and_who_is_away() {
         let answer = json!({
-            "joined": true, "writable": false, "members": [
+            "joined": true, "writable": false, "problems": [], "members": [
                 { "id": "1", "name": "a", "own": true, "connected": true, "role": "leader", "applied": 7,
                   "missing_blobs": 0, "addresses": ["192.0.2.1:5001"] },
                 { "id": "2", "name": "b", "own": false, "connected": false, "role": "follower",

@@ -123,7 +123,7 @@ pub(super) fn print_command(node: &NodeArgs, answer: &JoinToken) -> Result<(), F
     if node.json { output::json(answer) } else { output::line(&format!("dockless join {}", answer.token)) }
 }
 
-/// Prints the command with which an agent joins. Scripts get the secret alone, which they give to agents of any release.
+/// Prints the command with which an agent joins. Scripts get the secret alone.
 pub(super) async fn print_command_for_agents(
     node: &NodeArgs,
     client: &mut AdminClient,

@@ -374,14 +374,22 @@ mod tests {
 
     #[test]
     fn the_status_lists_members_and_missing_replicas() {
-        // Only the fields that all releases send.
-        let answer = json!({
-            "joined": true, "id": "0123456789", "name": "a", "zone": "", "addresses": ["192.0.2.1:5001"], "copies": 3,
-            "too_few_copies": 1, "repositories": [{ "name": "you/app", "copies": 1 }],
-            "members": [{ "id": "abcdef012345", "name": "b", "accounts": false, "zone": "", "connected": true,
-                          "relayed": false, "seen_ms": 0, "round_trip_ms": 0.53, "addresses": ["192.0.2.2:5001"] }],
+        let member = json!({
+            "id": "abcdef012345", "name": "b", "accounts": false, "shares_accounts": false, "role": "storage", "zone": "",
+            "connected": true, "idle": false, "relayed": false, "seen_ms": 0, "round_trip_ms": 0.53,
+            "addresses": ["192.0.2.2:5001"],
         });
-        let text = status(&from_value(answer).unwrap());
+        let swarm = Membership {
+            id: "0123456789".to_owned(),
+            name: "a".to_owned(),
+            addresses: vec!["192.0.2.1:5001".to_owned()],
+            copies: 3,
+            too_few_copies: 1,
+            repositories: from_value(json!([{ "name": "you/app", "copies": 1 }])).unwrap(),
+            members: vec![from_value(member).unwrap()],
+            ..Membership::default()
+        };
+        let text = status(&SwarmStatus { joined: true, membership: Some(swarm) });
         assert!(text.starts_with("this node is a 01234567 at 192.0.2.1:5001\n"), "{text}");
         let row: Vec<&str> = text.lines().nth(3).unwrap().split_whitespace().collect();
         assert_eq!(row, ["b", "abcdef01", "connected", "0.5", "ms", "192.0.2.2:5001"]);

@@ -135,10 +135,10 @@ mod tests {
         let images = [
             json!({ "began_ms": 61_000, "ended_ms": 61_250, "repository": "a/b", "kind": "manifest", "tag": "1",
                     "digest": digest, "sent": 2048, "from": ["store", "memory"], "user": "alice",
-                    "address": "10.0.0.7", "agent": "docker/26.1.5" }),
+                    "address": "10.0.0.7", "agent": "docker/26.1.5", "saved": 0 }),
             json!({ "began_ms": 1_000, "ended_ms": null, "repository": "a/b", "kind": "blob", "tag": null,
                     "digest": digest, "sent": 10, "from": ["engine unix:///a"], "user": null, "address": null,
-                    "agent": null }),
+                    "agent": null, "saved": 0 }),
         ];
         let expected = [
             "AGO      IMAGE                         SENT      TOOK            SPEED       FROM              CLIENT",

@@ -61,7 +61,6 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
     let reasons = status.reasons.iter().map(|reason| ("", reason));
     for (label, message) in reasons.chain(status.warnings.iter().map(|warning| ("warning", warning))) {
         lines.push((label, message.clone()));
-        // Earlier releases send only the message.
         if let Some(problem) = status.problems.iter().find(|problem| problem.message == *message) {
             lines.push(("  since", output::elapsed(now_ms.saturating_sub(problem.since_ms) / 1000)));
             lines.extend([("  effect", problem.effect.clone()), ("  remedy", problem.remedy.clone())]);
@@ -138,6 +137,7 @@ mod tests {
             "disk": { "free": 2048, "reserve": 1024 },
             "quotas": [{ "repositories": "a/**", "each": true, "bytes": 4096, "used": 1024 }],
             "scrub": { "began_ms": 0, "blobs": 0, "bytes": 0, "damaged": [] },
+            "names": [], "problems": [], "replication": [], "jobs": [],
         });
         let trust =
             Trust { pem: String::new(), fingerprint: "AA:BB".to_owned(), own: true, domains: Vec::new() };

@@ -82,7 +82,7 @@ impl AskedNode {
         format!("{}/{}:latest", self.address.host, new_name(audience))
     }
 
-    /// A new probe under the name of a registry. `None` if the node serves no probes.
+    /// A new probe under the name of a registry. `None` if the node does not serve it.
     pub(super) async fn mirrored_probe(&self, registry: &Registry) -> Option<MirroredProbe> {
         let registry = registry.example();
         let name = format!("library/{}", new_name(Audience::Everybody));
@@ -102,13 +102,6 @@ impl AskedNode {
         }
         let digest = Digest::sha256(&Probe::named(&name)?.image(&self.address.host).manifest);
         Some(format!("{}/{name}@{digest}", registry.0))
-    }
-
-    /// Whether it is of a release that serves probes.
-    pub(super) async fn has_probes(&self) -> bool {
-        self.manifest(&new_name(Audience::Everybody))
-            .await
-            .is_some_and(|answer| answer.status == StatusCode::OK)
     }
 
     async fn manifest(&self, repository: &str) -> Option<Parts> {

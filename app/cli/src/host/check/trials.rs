@@ -60,7 +60,10 @@ impl Trials<'_> {
             }
             return topic.pending("has not read its new configuration", "systemctl reload docker");
         }
-        let Some(probe) = self.node.mirrored_probe(registry).await else { return without_probes(topic) };
+        let Some(probe) = self.node.mirrored_probe(registry).await else {
+            return topic
+                .pending("cannot be tried, because the node serves no probe", "see `dockless status`");
+        };
         let url = self.node.address.url();
         let cache = if registry.is_any() { "REGISTRY".to_owned() } else { registry.there() };
         let registry = &registry.0;
@@ -111,7 +114,6 @@ impl Trials<'_> {
         let (topic, host) = (self.topic("login"), &self.node.address.host);
         findings.push(match &pulled {
             Ok(()) => topic.confirmed(format!("is logged in at {host}")),
-            Err(_) if !self.node.has_probes().await => without_probes(topic),
             Err(error) => topic.failed(
                 format!("has no valid login for {host}: {error}"),
                 format!("{} login {host}, as the user who runs this check", self.engine.name()),
@@ -227,9 +229,6 @@ impl Trials<'_> {
     async fn snapshotter_finding(&self, pulled: io::Result<()>) -> Finding {
         let topic = self.topic("snapshotter");
         let Err(error) = pulled else { return topic.confirmed("pulls through the snapshotter") };
-        if !self.node.has_probes().await {
-            return without_probes(topic);
-        }
         let fix = if Cause::of(&error) == Cause::Certificate {
             format!("{}; containerd 1.7 needs the authority in its SSL_CERT_FILE", self.trust_command())
         } else {
@@ -262,10 +261,6 @@ fn obstacle_to_hosts(containerd: &Containerd, topic: Topic) -> Option<Finding> {
 
 fn outdated_containerd(topic: Topic) -> Finding {
     topic.pending("has not read its new configuration", "systemctl restart containerd")
-}
-
-fn without_probes(topic: Topic) -> Finding {
-    topic.pending("cannot be tried, because the node serves no probes", "upgrade the node")
 }
 
 fn refused_by_policy(topic: Topic) -> Finding {

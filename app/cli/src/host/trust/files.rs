@@ -122,7 +122,7 @@ pub(super) fn usages(
     let plain = files.iter().filter(|file| file.content == authority.pem).min_by_key(is_private);
     let file = plain.or(constrained).ok_or_else(|| {
         Failure::failed(format!(
-            "programs written in Go cannot be configured for {host}: that needs root, a node of this release with its own \
+            "programs written in Go cannot be configured for {host}: that needs root, a node with its own \
              authority, and a host name if the node is on loopback or behind NAT"
         ))
         .hint("leave out `--only go`, and use the flags that are printed")

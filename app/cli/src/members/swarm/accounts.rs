@@ -111,7 +111,7 @@ pub(super) fn status(swarm: &Membership) -> String {
     let mut lines = vec![match (swarm.shares_accounts, separate.is_empty()) {
         (true, true) => "all members share their accounts and settings".to_owned(),
         (true, false) => format!(
-            "these members have separate accounts and settings, until they run this release and `dockless swarm merge`: {}",
+            "these members have separate accounts and settings, until they run `dockless swarm merge`: {}",
             listed(&separate)
         ),
         (false, _) => {
