@@ -6,7 +6,7 @@ use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_registry::access::{Access, KEY_BYTES, OpenError, TOKEN_KEY_FILE, open_or_create_key};
 use dockless_runtime::disk::{create_dir_durable, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, Runtime, Worker};
 use dockless_store::DataDirectory;
 
 use super::failed;
@@ -79,8 +79,11 @@ fn read(runtime: Runtime, settings: &Settings, keys: &Path) -> Result<(Access, O
 /// Lists the robots that are about to expire as a problem, and saves when accounts were used, as long as the node runs.
 pub(super) async fn watch_accounts(runtime: Runtime, access: std::sync::Weak<Access>, data: PathBuf) {
     const LOOK_EVERY: std::time::Duration = std::time::Duration::from_secs(10);
+    let mut worker = Worker::every(&runtime, "checking the accounts", LOOK_EVERY);
     let reporter = runtime.reporter();
-    while let Some(access) = access.upgrade() {
+    while worker.next_round().await
+        && let Some(access) = access.upgrade()
+    {
         reporter.set(match access.accounts() {
             Some(accounts) => accounts.expiring_robots().await,
             None => None,
@@ -90,6 +93,5 @@ pub(super) async fn watch_accounts(runtime: Runtime, access: std::sync::Weak<Acc
         if let Some(last_uses) = last_uses {
             last_uses.synchronize(&runtime, &data).await;
         }
-        runtime.clock.sleep(LOOK_EVERY).await;
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use dockless_api::SwarmAnswer;
 use dockless_cluster::Cluster;
 use dockless_config::failure::Failure;
-use dockless_config::{AgentToken, Settings};
+use dockless_config::{AgentToken, ConfigError, Settings};
 use dockless_oci::Digest;
 use dockless_registry::jobs::{JobError, Jobs, QueryHandler, Topology};
 use dockless_rest::agents::{Server, ServerList};
-use dockless_runtime::{ProblemKind, Runtime, async_trait};
+use dockless_runtime::{ProblemKind, Runtime, Worker, async_trait};
 use dockless_tls::{Certificates, machine_names};
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -74,25 +74,22 @@ impl AgentServer {
         });
         server.jobs.queries().handle(KIND, Arc::<Self>::downgrade(&server));
         if settings.cluster.agent_token_file.is_some() {
-            runtime.spawn("the token of agents", server.clone().reload_token(Arc::new((*settings).clone())));
+            let settings = Arc::new(Settings::clone(settings));
+            Worker::every(runtime, "reloading the token of agents", RELOAD_EVERY)
+                .first_after(RELOAD_EVERY)
+                .reporting(&NOT_RELOADED)
+                .spawn(&server, move |server| server.reload_token(settings.clone()));
         }
         Ok(server)
     }
 
-    async fn reload_token(self: Arc<Self>, settings: Arc<Settings>) {
-        let reporter = self.runtime.reporter();
-        loop {
-            self.runtime.clock.sleep(RELOAD_EVERY).await;
-            let (disk, settings) = (self.runtime.disk.clone(), settings.clone());
-            let read = self
-                .runtime
-                .blocking("read the token of agents", move || settings.cluster_agent_token(&*disk));
-            let Ok(token) = read.await else { continue };
-            reporter.record(&NOT_RELOADED, &token);
-            if let Ok(token) = token {
-                *self.configured_token.lock() = token;
-            }
+    async fn reload_token(self: Arc<Self>, settings: Arc<Settings>) -> Result<(), ConfigError> {
+        let disk = self.runtime.disk.clone();
+        let read = move || settings.cluster_agent_token(&*disk);
+        if let Ok(token) = self.runtime.blocking("read the token of agents", read).await {
+            *self.configured_token.lock() = token?;
         }
+        Ok(())
     }
 
     /// The configured token of agents, or else that of the cluster.

@@ -9,7 +9,7 @@ use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_meta::Ledger;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{ProblemKind, Runtime, disk};
+use dockless_runtime::{ProblemKind, Runtime, Worker, disk};
 use dockless_store::{
     BlobStore, BucketSettings, BucketStore, DataDirectory, FilesystemStore, Service, StoreError,
 };
@@ -169,9 +169,10 @@ fn node_id(runtime: &Runtime, directory: &DataDirectory) -> io::Result<String> {
 
 /// Passes keys that changed on disk to the stores, each with its position in [`Settings::buckets`].
 async fn renew(runtime: Runtime, settings: Arc<Settings>, stores: Vec<(usize, Weak<BucketStore>)>) {
-    let reporter = runtime.reporter();
-    loop {
-        runtime.clock.sleep(RENEW_EVERY).await;
+    let mut worker = Worker::every(&runtime, "reloading the keys of buckets", RENEW_EVERY)
+        .first_after(RENEW_EVERY)
+        .reporting(&OLD_KEY);
+    while worker.next_round().await {
         let stores = stores.iter().map(|(position, store)| Some((*position, store.upgrade()?)));
         let Some(stores) = stores.collect::<Option<Vec<_>>>() else { return };
         let (settings, disk) = (settings.clone(), runtime.disk.clone());
@@ -182,6 +183,6 @@ async fn renew(runtime: Runtime, settings: Arc<Settings>, stores: Vec<(usize, We
             renewed.map_err(|error| error.to_string())
         };
         let Ok(renewed) = runtime.blocking("read the keys of buckets", work).await else { return };
-        reporter.record(&OLD_KEY, &renewed);
+        worker.record(&renewed);
     }
 }

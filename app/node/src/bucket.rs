@@ -13,8 +13,10 @@ use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_meta::Ledger;
 use dockless_registry::Access;
-use dockless_runtime::{Impact, Job, ProblemKind, Runtime, Shutdown, ShutdownTrigger, shutdown, timeout};
-use dockless_store::{BucketFault, BucketStore, MetadataKey, PROBE_LOOK_EVERY, SnapshotOptions};
+use dockless_runtime::{
+    Backoff, Impact, Job, ProblemKind, Runtime, Shutdown, ShutdownTrigger, Worker, shutdown,
+};
+use dockless_store::{BucketFault, BucketStore, MetadataKey, PROBE_LOOK_EVERY, SnapshotOptions, StoreError};
 
 pub(crate) use self::change_log::ChangeLog;
 use super::Context;
@@ -23,8 +25,8 @@ use super::protection::LastProtection;
 /// How soon a new cluster takes the shared prefix over from the node that created it.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 
-/// The longest pause after a failure.
-const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// The pause after a snapshot has failed, unless they are saved more often.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(60));
 
 /// The limits of the time between two looks whether a sweep is due, which is `gc.grace` / 4.
 const SWEEP_LOOK_MIN: Duration = Duration::from_secs(1);
@@ -208,36 +210,37 @@ pub(super) fn start(
 }
 
 impl Upkeep {
-    /// The parts after a pause; `None` once the node has stopped.
-    async fn after(&self, pause: Duration) -> Option<(Arc<BucketStore>, Arc<Cluster>)> {
-        self.runtime.clock.sleep(pause).await;
+    /// The parts for the next round; `None` once the node has stopped.
+    async fn next_round(&self, worker: &mut Worker) -> Option<(Arc<BucketStore>, Arc<Cluster>)> {
+        worker.next_round().await;
         self.bucket.upgrade().zip(self.cluster.upgrade())
     }
 
     /// Saves regularly, and for the last time when `stopping` says so.
     async fn save(self, snapshots: Arc<Snapshots>, stopping: Option<Shutdown>) {
-        let (every, reporter) = (snapshots.every, self.runtime.reporter());
-        let (mut pause, mut saved) = (every.min(FIRST_SAVED_AFTER), None::<(u64, SnapshotOptions)>);
+        let every = snapshots.every;
+        let mut worker = Worker::every(&self.runtime, "saving the metadata", every)
+            .first_after(every.min(FIRST_SAVED_AFTER))
+            .retrying(RETRY)
+            .reporting(&UNSAVED);
+        if let Some(stopping) = stopping {
+            worker = worker.until(stopping);
+        }
         let key_reporter = self.runtime.reporter();
-        let mut is_last = false;
+        let (mut saved, mut is_last) = (None::<(u64, SnapshotOptions)>, false);
         while !is_last {
-            match &stopping {
-                Some(stopping) => {
-                    is_last = timeout(&*self.runtime.clock, pause, stopping.requested()).await.is_ok()
-                }
-                None => self.runtime.clock.sleep(pause).await,
-            }
+            is_last = !worker.next_round().await;
             let Some((bucket, cluster)) = self.bucket.upgrade().zip(self.cluster.upgrade()) else { return };
             let (ledger, began) = (cluster.ledger(), self.runtime.clock.monotonic());
             let index = *ledger.applied().borrow();
-            pause = every;
+            worker.set_period(every);
             if snapshots.key.is_none()
                 && let Ok(stored) = ledger.view().and_then(|view| secrets::stored(&view))
             {
                 key_reporter.set(stored.map(|what| WITHOUT_KEY.with(format!("the registry has {what}"))));
             }
             if bucket.is_shared() && !cluster.delivers() {
-                reporter.set(None);
+                worker.record(&Ok::<_, String>(()));
                 continue;
             }
             let saving = async {
@@ -254,12 +257,11 @@ impl Upkeep {
                 Ok::<_, String>((index, options))
             };
             let result = saving.await;
-            reporter.record(&UNSAVED, &result);
-            let took = self.runtime.clock.monotonic().saturating_sub(began);
-            pause = match result {
-                Ok(_) => every.max(took.saturating_sub(SAVING_SHORT) * SAVING_SHARE),
-                Err(_) => every.min(RETRY_AFTER),
-            };
+            worker.record(&result);
+            if result.is_ok() {
+                let took = self.runtime.clock.monotonic().saturating_sub(began);
+                worker.set_period(every.max(took.saturating_sub(SAVING_SHORT) * SAVING_SHARE));
+            }
             if is_last
                 && result.is_ok()
                 && let Err(error) = bucket.leave_to_successor().await
@@ -275,11 +277,13 @@ impl Upkeep {
         let reporter = self.runtime.reporter();
         let mut has_failed = self.bucket.upgrade().is_some_and(|bucket| bucket.has_outage());
         reporter.replace(has_failed.then(|| UNUSABLE.with("it did not answer at the start")));
-        while let Some((bucket, _)) =
-            self.after(if has_failed { RECHECK_AFTER } else { PROBE_LOOK_EVERY }).await
-        {
+        let pause = |has_failed| if has_failed { RECHECK_AFTER } else { PROBE_LOOK_EVERY };
+        let mut worker = Worker::every(&self.runtime, "checking the bucket", PROBE_LOOK_EVERY)
+            .first_after(pause(has_failed));
+        while let Some((bucket, _)) = self.next_round(&mut worker).await {
             let fault = bucket.check(&name).await.err();
             let is_repeated = std::mem::replace(&mut has_failed, fault.is_some());
+            worker.set_period(pause(has_failed));
             reporter.set(fault.filter(|_| is_repeated || bucket.has_outage()).map(|fault| match fault {
                 BucketFault::Unusable(_) => UNUSABLE.with(fault),
                 BucketFault::Foreign(_) => FOREIGN.with(fault),
@@ -289,34 +293,35 @@ impl Upkeep {
     }
 
     async fn leave(self) {
-        let mut pause = FOLLOW_EVERY;
-        while let Some((bucket, _)) = self.after(pause).await
-            && bucket.note_leaving().await.is_err()
-        {
-            pause = RETRY_AFTER.min(2 * pause);
+        let mut worker = Worker::every(&self.runtime, "leaving the shared bucket", PROBE_LOOK_EVERY)
+            .first_after(FOLLOW_EVERY);
+        while let Some((bucket, _)) = self.next_round(&mut worker).await {
+            worker.record(&match bucket.note_leaving().await {
+                Ok(()) => return,
+                // A missing quorum is a problem of its own.
+                Err(StoreError::Unavailable(_)) => Ok(()),
+                failed => failed,
+            });
         }
     }
 
     async fn follow_membership(self) {
-        let mut pause = FOLLOW_EVERY;
-        while let Some((bucket, _)) = self.after(pause).await {
-            pause = match bucket.follow_membership().await {
-                Ok(()) => FOLLOW_EVERY,
-                Err(error) => {
-                    tracing::warn!(%error, "the cluster cannot take over the shared bucket; retrying");
-                    RETRY_AFTER
-                }
-            };
+        let mut worker = Worker::every(&self.runtime, "taking over the shared bucket", FOLLOW_EVERY)
+            .first_after(FOLLOW_EVERY);
+        while let Some((bucket, _)) = self.next_round(&mut worker).await {
+            let followed = bucket.follow_membership().await;
+            worker.record(&followed);
         }
     }
 
     async fn sweep(self, grace: Duration) {
-        let reporter = self.runtime.reporter();
-        while let Some((bucket, cluster)) =
-            self.after((grace / 4).clamp(SWEEP_LOOK_MIN, SWEEP_LOOK_MAX)).await
-        {
+        let every = (grace / 4).clamp(SWEEP_LOOK_MIN, SWEEP_LOOK_MAX);
+        let mut worker = Worker::every(&self.runtime, "sweeping the shared bucket", every)
+            .first_after(every)
+            .reporting(&UNSWEPT);
+        while let Some((bucket, cluster)) = self.next_round(&mut worker).await {
             let swept = if cluster.delivers() { bucket.sweep(grace).await } else { Ok(0) };
-            reporter.record(&UNSWEPT, &swept);
+            worker.record(&swept);
             if let Ok(deleted @ 1..) = swept {
                 tracing::info!(deleted, "deleted what interrupted work had left in the bucket");
             }

@@ -9,7 +9,7 @@ use dockless_engines::Engine;
 use dockless_meta::Ledger;
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_registry::{PulledContent, Registry};
-use dockless_runtime::Clock;
+use dockless_runtime::{Runtime, Worker};
 use dockless_store::BlobStore;
 
 use super::load::image;
@@ -27,16 +27,15 @@ pub(super) struct Comparison {
     pub(super) registry: Registry,
     pub(super) ledger: Arc<dyn Ledger>,
     pub(super) blobs: Arc<dyn BlobStore>,
-    pub(super) clock: Arc<dyn Clock>,
     pub(super) engines: Vec<Arc<Engine>>,
 }
 
 impl Comparison {
     /// Checks each pull until the ledger is stopped.
-    pub(super) async fn run(self) {
+    pub(super) async fn run(self, runtime: Runtime) {
         let (mut last_ms, mut waiting) = (0, BTreeMap::new());
-        loop {
-            self.clock.sleep(PERIOD).await;
+        let mut worker = Worker::every(&runtime, "comparing pulls with engines", PERIOD).first_after(PERIOD);
+        while worker.next_round().await {
             let pulls = self.registry.pulls();
             // Later pulls in the same millisecond as the last one are skipped.
             let recent = pulls.iter().take_while(|pull| pull.at_ms >= last_ms);

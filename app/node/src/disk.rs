@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dockless_config::Settings;
 use dockless_registry::{Error, Registry};
-use dockless_runtime::{BoxFuture, Runtime};
+use dockless_runtime::{Backoff, BoxFuture, Runtime, Worker};
 use dockless_store::DataDirectory;
 
 /// The least pause between two checks of `limits.copies_bytes_max`.
@@ -13,6 +13,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// The longest pause between two checks of distribution's `proxy.ttl`.
 const EXPIRE_EVERY_MAX: Duration = Duration::from_secs(3600);
+
+/// A check may be an hour away, but its problem must end soon after the cause.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
 
 /// The checks take at most one part in so many of the time.
 const CHECKING_SHARE: u32 = 20;
@@ -43,14 +46,18 @@ fn repeat(
     evict: impl Fn(&Registry) -> BoxFuture<'_, Result<u64, Error>> + Send + 'static,
 ) {
     let (clock, registry) = (runtime.clock.clone(), registry.clone());
+    let mut worker =
+        Worker::every(runtime, "evicting cached images of mirrored registries", every).retrying(RETRY);
     runtime.spawn("limit the cache of mirrors", async move {
-        loop {
+        while worker.next_round().await {
             let began = clock.monotonic();
-            let evicting = evict(&registry);
-            if let Err(error) = evicting.await {
-                tracing::debug!(%error, "evicting cached images of mirrored registries failed; retrying");
-            }
-            clock.sleep(every.max(clock.monotonic().saturating_sub(began) * CHECKING_SHARE)).await;
+            let evicted = match evict(&registry).await {
+                // A missing quorum is a problem of its own.
+                Err(Error::Unavailable(_)) => Ok(0),
+                evicted => evicted,
+            };
+            worker.record(&evicted);
+            worker.set_period(every.max(clock.monotonic().saturating_sub(began) * CHECKING_SHARE));
         }
     });
 }

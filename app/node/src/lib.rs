@@ -489,9 +489,9 @@ async fn open_registry(
         swarm.clone(),
     );
     if !engines.is_empty() {
-        let (registry, clock) = (registry.for_clients(), runtime.clock.clone());
-        let comparison = comparison::Comparison { registry, ledger, blobs, clock, engines: engines.clone() };
-        runtime.spawn("compare pulls with engines", comparison.run());
+        let registry = registry.for_clients();
+        let comparison = comparison::Comparison { registry, ledger, blobs, engines: engines.clone() };
+        runtime.spawn("compare pulls with engines", comparison.run(runtime.clone()));
     }
     Ok((registry, engines, cluster, live, Succession { old_registry, last_snapshot }))
 }

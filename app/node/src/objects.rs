@@ -1,5 +1,6 @@
 //! Object storage on a port of its own.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use dockless_config::failure::Failure;
 use dockless_config::{ConfigError, Settings};
 use dockless_registry::access::Caller;
 use dockless_registry::{Access, Registry};
-use dockless_runtime::{ProblemKind, Reporter, Runtime, async_trait};
+use dockless_runtime::{ProblemKind, Runtime, Worker, async_trait};
 use dockless_s3::{Answer, ChangedKeys, Data, Expired, Parts, S3Service};
 use http::{Request, Response};
 
@@ -24,7 +25,7 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(60 * 60);
 const EXPIRY: ProblemKind = ProblemKind::warning(
     "lifecycle",
     "cannot apply the lifecycle rules of buckets",
-    "expired objects stay until the next attempt, in an hour",
+    "expired objects stay until an attempt succeeds",
     "remove the cause",
 );
 
@@ -63,19 +64,13 @@ pub(super) fn open(
         Parts { registry: registry.clone(), access: access.clone(), runtime: runtime.clone(), keys, domains };
     let objects = Arc::new(Objects(S3Service::new(parts)));
     if !settings.s3.listen.is_empty() && !settings.read_only {
-        let (runtime, objects) = (runtime.clone(), objects.clone());
-        runtime.clone().spawn("apply lifecycle rules", async move {
-            let reporter = runtime.reporter();
-            runtime.clock.sleep(FIRST_EXPIRY).await;
-            loop {
-                if cluster.delivers() {
-                    objects.expire(&reporter).await;
-                } else {
-                    reporter.set(None);
-                }
-                runtime.clock.sleep(EXPIRE_EVERY).await;
-            }
-        });
+        Worker::every(runtime, "applying lifecycle rules", EXPIRE_EVERY)
+            .first_after(FIRST_EXPIRY)
+            .reporting(&EXPIRY)
+            .spawn(&objects, move |objects| {
+                let is_leader = cluster.delivers();
+                async move { if is_leader { objects.expire().await } else { Ok(()) } }
+            });
     }
     Ok(objects)
 }
@@ -85,19 +80,17 @@ pub(super) fn open(
 struct Objects(S3Service);
 
 impl Objects {
-    async fn expire(&self, reporter: &Reporter) {
-        let expired = self.0.expire().await;
-        reporter.record(&EXPIRY, &expired);
-        if let Ok(Expired { objects, versions, uploads }) = expired
-            && objects + versions + uploads > 0
-        {
-            tracing::info!(
-                objects,
-                versions,
-                uploads,
-                "deleted expired objects and uploads by the lifecycle rules of buckets"
-            );
-        }
+    async fn expire(&self) -> Result<(), impl Display + use<>> {
+        self.0.expire().await.map(|Expired { objects, versions, uploads }| {
+            if objects + versions + uploads > 0 {
+                tracing::info!(
+                    objects,
+                    versions,
+                    uploads,
+                    "deleted expired objects and uploads by the lifecycle rules of buckets"
+                );
+            }
+        })
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_runtime::disk::{Stat, create_dir_durable, remove_tree, write_all_at};
-use dockless_runtime::{Disk, OpenMode, Runtime};
+use dockless_runtime::{Disk, OpenMode, Runtime, Worker};
 use tokio::sync::Notify;
 
 use super::failed;
@@ -34,12 +34,15 @@ pub(super) async fn make(
             .hint("mount it writable for one container, and set `DOCKLESS_READ_ONLY=true` to refuse changes")
     })?;
     let within = runtime.clone();
+    let mut worker =
+        Worker::every(runtime, "checking the read-only mount", CHECK_EVERY).first_after(CHECK_EVERY);
     runtime.spawn("watch the read-only mount", async move {
-        loop {
-            within.clock.sleep(CHECK_EVERY).await;
+        while worker.next_round().await {
             let (disk, ledger) = (within.disk.clone(), original.join("ledger"));
             let now = within.blocking("look at the ledger", move || files_below(&*disk, &ledger)).await;
-            if matches!(now, Ok(Ok(now)) if now != state) {
+            let now = now.map_err(io::Error::other).flatten();
+            worker.record(&now);
+            if now.is_ok_and(|now| now != state) {
                 tracing::warn!(
                     "`{}` has changed, so the tags of this node may be outdated",
                     original.display()

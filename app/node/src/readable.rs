@@ -12,7 +12,7 @@ use dockless_config::failure::Failure;
 use dockless_meta::{Ledger, RowKind};
 use dockless_oci::distribution::ROOT;
 use dockless_runtime::disk::{DiskEntry, Stat};
-use dockless_runtime::{Disk, DiskFile, OpenMode, Runtime};
+use dockless_runtime::{Disk, DiskFile, OpenMode, Runtime, Worker};
 use rustix::fs::Mode;
 
 use super::{Context, failed};
@@ -59,9 +59,11 @@ pub(super) async fn keep_secrets(context: &Context<'_>, ledger: &Arc<dyn Ledger>
     if let Err(error) = opened.map_err(failed("cannot change the modes of the data directory"))? {
         tracing::warn!(%error, "cannot let other users read `{}`, as they can the old images", data.display());
     }
-    let (mut applied, ledger, data) = (ledger.applied(), Arc::downgrade(ledger), data.clone());
+    let mut worker =
+        Worker::on_demand(runtime, "checking the ledger for secrets").woken_by_changes(ledger.applied());
+    let (ledger, data) = (Arc::downgrade(ledger), data.clone());
     runtime.spawn("keep the secrets of the ledger", async move {
-        while applied.changed().await.is_ok() {
+        while worker.next_round().await {
             if ledger.upgrade().is_some_and(|ledger| has_secrets(&*ledger)) {
                 return close(&data);
             }

@@ -1,10 +1,11 @@
 //! Accepts the connections of a node, and ends them in the order that lets a member of a swarm hand over its pushes.
 
-use std::sync::{Arc, Weak};
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_api::{BoundListener, Handler};
-use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown};
+use dockless_runtime::{Runtime, Shutdown, ShutdownTrigger, Worker, shutdown};
 use dockless_swarm::Swarm;
 
 const PROBLEMS_CHECKED_EVERY: Duration = Duration::from_secs(5);
@@ -40,7 +41,12 @@ impl Serving {
         clients: Vec<BoundListener>,
         own: Vec<BoundListener>,
     ) -> Self {
-        runtime.spawn("check for problems", check_problems(runtime.clone(), Arc::downgrade(handler)));
+        Worker::every(runtime, "checking for problems", PROBLEMS_CHECKED_EVERY)
+            .first_after(PROBLEMS_CHECKED_EVERY)
+            .spawn(handler, |handler| async move {
+                handler.check_problems().await;
+                Ok::<_, Infallible>(())
+            });
         Self {
             clients: Listeners::start(runtime, handler, clients),
             own: Listeners::start(runtime, handler, own),
@@ -61,14 +67,5 @@ impl Serving {
     pub(super) async fn ended(&self) {
         self.clients.ended.requested().await;
         self.own.ended.requested().await;
-    }
-}
-
-/// Keeps the list of problems current until the server ends.
-async fn check_problems(runtime: Runtime, handler: Weak<Handler>) {
-    loop {
-        runtime.clock.sleep(PROBLEMS_CHECKED_EVERY).await;
-        let Some(handler) = handler.upgrade() else { return };
-        handler.check_problems().await;
     }
 }

@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, Worker};
 
 use super::bind::Bound;
 
@@ -42,10 +42,12 @@ impl Standby {
         command.arg0("dockless").args(["kubernetes", "standby"]).current_dir("/").env_clear();
         let child =
             command.stdin(listener.as_fd().try_clone_to_owned()?).stdout(OwnedFd::from(other)).spawn()?;
-        let clock = runtime.clock.clone();
+        let mut worker = Worker::every(runtime, "sending heartbeats to the standby", BEAT_EVERY);
         runtime.spawn("heartbeat", async move {
-            while !own.write(&[0]).is_err_and(|error| error.kind() != ErrorKind::WouldBlock) {
-                clock.sleep(BEAT_EVERY).await;
+            while worker.next_round().await {
+                if own.write(&[0]).is_err_and(|error| error.kind() != ErrorKind::WouldBlock) {
+                    return;
+                }
             }
         });
         Ok(Some(Self(child)))

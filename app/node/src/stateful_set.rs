@@ -13,7 +13,7 @@ use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_rest::nodes::ClusterMember;
 use dockless_runtime::disk::{remove_durable, remove_tree, write_file_durable};
-use dockless_runtime::{Disk, ProblemKind, Runtime};
+use dockless_runtime::{Disk, ProblemKind, Runtime, Worker};
 use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, getpid, kill_process};
 
@@ -91,8 +91,10 @@ impl StatefulSet {
 
     /// Removes unreachable members beyond `replicas`, and restarts this node if it was removed before its start.
     pub(super) async fn keep_members(self: Arc<Self>, cluster: Arc<Cluster>) {
-        let (mut has_followed, reporter) = (false, self.runtime.reporter());
-        loop {
+        let mut worker =
+            Worker::every(&self.runtime, "removing surplus members", CHECK_EVERY).reporting(&SURPLUS);
+        let mut has_followed = false;
+        while worker.next_round().await {
             if !has_followed && cluster.is_removed() {
                 if self.note_removal().await {
                     tracing::info!("this node was removed from its cluster, and restarts to join it again");
@@ -101,14 +103,13 @@ impl StatefulSet {
                 }
                 return;
             }
+            let mut removed = Ok(());
             if !has_followed || cluster.delivers() {
                 let status = cluster.status().await;
                 has_followed |= status.writable;
-                reporter.record(&SURPLUS, &self.remove_surplus(&cluster, status.members).await);
-            } else {
-                reporter.set(None);
+                removed = self.remove_surplus(&cluster, status.members).await;
             }
-            self.runtime.clock.sleep(CHECK_EVERY).await;
+            worker.record(&removed);
         }
     }
 

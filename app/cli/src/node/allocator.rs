@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, Worker};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -12,10 +12,9 @@ const RETURN_EVERY: Duration = Duration::from_secs(10);
 
 /// Returns free memory to the system regularly. The allocator itself does so only while it is busy.
 pub(crate) fn keep_returning_memory(runtime: &Runtime) {
-    let clock = runtime.clock.clone();
+    let mut worker = Worker::every(runtime, "returning free memory", RETURN_EVERY).first_after(RETURN_EVERY);
     runtime.spawn("return free memory", async move {
-        loop {
-            clock.sleep(RETURN_EVERY).await;
+        while worker.next_round().await {
             mimalloc::collect(true);
         }
     });

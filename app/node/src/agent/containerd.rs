@@ -9,7 +9,7 @@ use dockless_engines::Engine;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::access::Pattern;
 use dockless_registry::{Error, Registry, RequestContext, Source as _};
-use dockless_runtime::Runtime;
+use dockless_runtime::{Runtime, Worker};
 
 /// How often the cache is compared with containerd. A layer stays for at least this time, while a rollout runs.
 const COMPARE_EVERY: Duration = Duration::from_secs(15);
@@ -40,17 +40,18 @@ impl ContentStore {
         }
         // The round in which each cached blob was first seen.
         let (mut seen, mut round) = (BTreeMap::new(), 0);
-        loop {
+        let mut worker =
+            Worker::every(&self.runtime, "evicting the layers that containerd has", COMPARE_EVERY);
+        while worker.next_round().await {
+            let mut evicted = Ok(());
             if self.engine.keeps_blobs().await {
                 if round % ROUNDS == 0 {
                     Box::pin(self.learn_public()).await;
                 }
-                if let Err(error) = Box::pin(self.evict_duplicates(&mut seen, round)).await {
-                    tracing::warn!(%error, "cannot evict the layers that containerd has; they stay in the cache");
-                }
+                evicted = Box::pin(self.evict_duplicates(&mut seen, round)).await;
                 round += 1;
             }
-            self.runtime.clock.sleep(COMPARE_EVERY).await;
+            worker.record(&evicted);
         }
     }
 

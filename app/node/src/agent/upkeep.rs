@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
-use dockless_runtime::{ProblemKind, Runtime};
+use dockless_runtime::{ProblemKind, Runtime, Worker};
 use dockless_swarm::Swarm;
 use dockless_upstream::{Follower, Following};
 use tokio::sync::Notify;
@@ -75,11 +75,10 @@ pub(super) fn start(
             "certificates of upstreams",
             reload_upstreams(runtime.clone(), settings, upstreams.clone()),
         );
-        let clock = runtime.clock.clone();
+        let mut worker = Worker::every(runtime, "checking failing upstreams", LOOK_EVERY);
         runtime.spawn("look at upstreams", async move {
-            loop {
+            while worker.next_round().await {
                 upstreams.look().await;
-                clock.sleep(LOOK_EVERY).await;
             }
         });
     }
@@ -99,14 +98,15 @@ async fn read<T: Send + 'static>(
 }
 
 async fn follow(runtime: Runtime, settings: Arc<Settings>, mut follower: Follower) {
-    let (of_file, of_token, mut due) = (runtime.reporter(), runtime.reporter(), Duration::ZERO);
-    loop {
+    let mut worker = Worker::every(&runtime, "following the cluster", CHECK_EVERY).reporting(&NOT_RELOADED);
+    let (of_token, mut due) = (runtime.reporter(), Duration::ZERO);
+    while worker.next_round().await {
         if settings.agent.ca.is_some() {
             let ca =
                 read(&runtime, &settings, |settings, runtime| Ok(settings.agent_ca(&*runtime.disk)?)).await;
             let reloaded =
                 ca.and_then(|ca| follower.set_ca(ca).map_err(|error| format!("`agent.ca`: {error}")));
-            of_file.record(&NOT_RELOADED, &reloaded);
+            worker.record(&reloaded);
         }
         if follower.is_failing() || runtime.clock.monotonic() >= due {
             let following = Box::pin(follower.look()).await;
@@ -117,32 +117,32 @@ async fn follow(runtime: Runtime, settings: Arc<Settings>, mut follower: Followe
             }
             due = runtime.clock.monotonic() + FOLLOW_EVERY;
         }
-        runtime.clock.sleep(CHECK_EVERY).await;
     }
 }
 
 /// The token is also the key of the swarm of agents, so a new one needs a new start.
 async fn watch_token(runtime: Runtime, settings: Arc<Settings>, restart: Arc<Notify>) {
-    let (reporter, mut first) = (runtime.reporter(), None);
-    loop {
+    let mut worker = Worker::every(&runtime, "reloading the token", CHECK_EVERY).reporting(&NOT_RELOADED);
+    let mut first = None;
+    while worker.next_round().await {
         let token = read(&runtime, &settings, |settings, runtime| {
             Ok(settings.agent.read_token_file(&*runtime.disk)?)
         })
         .await;
-        reporter.record(&NOT_RELOADED, &token);
+        worker.record(&token);
         if let Ok(token) = token
             && *first.get_or_insert_with(|| token.clone()) != token
         {
             return restart.notify_one();
         }
-        runtime.clock.sleep(CHECK_EVERY).await;
     }
 }
 
 async fn reload_upstreams(runtime: Runtime, settings: Arc<Settings>, upstreams: Arc<Upstreams>) {
-    let reporter = runtime.reporter();
-    loop {
-        runtime.clock.sleep(CHECK_EVERY).await;
+    let mut worker = Worker::every(&runtime, "reloading the upstreams", CHECK_EVERY)
+        .first_after(CHECK_EVERY)
+        .reporting(&NOT_RELOADED);
+    while worker.next_round().await {
         let configured = read(&runtime, &settings, |settings, runtime| {
             let hosts = MachineHosts::read(&*runtime.disk, settings.agent.containerd_hosts.as_ref());
             Ok((settings.upstreams(&*runtime.disk)?, hosts))
@@ -150,15 +150,16 @@ async fn reload_upstreams(runtime: Runtime, settings: Arc<Settings>, upstreams: 
         .await;
         let reloaded = configured
             .and_then(|(all, hosts)| upstreams.configure(all, hosts).map_err(|failure| failure.message));
-        reporter.record(&NOT_RELOADED, &reloaded);
+        worker.record(&reloaded);
     }
 }
 
 async fn watch_peers(runtime: Runtime, swarm: Arc<Swarm>) {
     let reporter = runtime.reporter();
     let mut reached_at = runtime.clock.monotonic();
-    loop {
-        runtime.clock.sleep(CHECK_EVERY).await;
+    let mut worker =
+        Worker::every(&runtime, "checking for other agents", CHECK_EVERY).first_after(CHECK_EVERY);
+    while worker.next_round().await {
         let now = runtime.clock.monotonic();
         match swarm.isolation() {
             Some(why) if now >= reached_at + ALONE_MAX => reporter.set(Some(ISOLATED.with(why))),
@@ -173,13 +174,13 @@ async fn watch_peers(runtime: Runtime, swarm: Arc<Swarm>) {
 
 async fn watch_room(runtime: Runtime) {
     let (reporter, mut was_short) = (runtime.reporter(), false);
-    loop {
+    let mut worker = Worker::every(&runtime, "checking the room for the cache", CHECK_EVERY);
+    while worker.next_round().await {
         let budget = runtime.budget.clone();
         let is_short =
             runtime.blocking("measure the free space", move || budget.is_short()).await.unwrap_or(false);
         // An eviction may be about to make room.
         reporter.set((is_short && was_short).then(|| NO_ROOM.with("its disk is nearly full")));
         was_short = is_short;
-        runtime.clock.sleep(CHECK_EVERY).await;
     }
 }

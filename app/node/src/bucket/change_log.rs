@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dockless_config::Settings;
 use dockless_meta::snapshot::RowFilter;
 use dockless_meta::{Applied, Command, Event, Ledger, LedgerError, View, record, redo};
-use dockless_runtime::{Runtime, async_trait, timeout};
+use dockless_runtime::{Backoff, ProblemKind, Runtime, Worker, async_trait};
 use dockless_store::{BucketStore, ChangeWriter, SavedChange, SnapshotOptions};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -24,6 +24,12 @@ const GATHERED_FOR: Duration = Duration::from_secs(1);
 
 /// After each failure that time doubles, up to this limit.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+const UNSAVED: ProblemKind = ProblemKind {
+    summary: Some("cannot save changes into the bucket"),
+    effect: "pushes and deletions get 503 until it works",
+    ..super::UNSAVED
+};
 
 /// The limit of the queue, which only an outage reaches. A snapshot then replaces the changes in it.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -108,26 +114,25 @@ impl ChangeLog {
 
     /// Starts the task that saves the changes; it ends with the node.
     pub(super) fn start(self: &Arc<Self>, bucket: Weak<BucketStore>, snapshots: Arc<Snapshots>) {
-        let (log, awaited, clock) = (Arc::downgrade(self), self.awaited.clone(), self.runtime.clock.clone());
+        let log = Arc::downgrade(self);
+        let mut worker = Worker::every(&self.runtime, "saving changes into the bucket", GATHERED_FOR)
+            .first_after(GATHERED_FOR)
+            .woken_by(self.awaited.clone())
+            .retrying(Backoff::new(2 * GATHERED_FOR, PAUSE_MAX))
+            .reporting(&UNSAVED);
         self.runtime.spawn("save the changes", async move {
             let mut writer = None;
-            let mut has_failed = false;
-            let mut pause = GATHERED_FOR;
-            loop {
-                let _ = timeout(&*clock, pause, awaited.notified()).await;
+            while worker.next_round().await {
                 let Some((log, bucket)) = log.upgrade().zip(bucket.upgrade()) else { return };
                 let waiting = std::mem::take(&mut log.queue.lock().waiting);
                 let result = log.save(&bucket, &snapshots, &mut writer).await;
-                if let Err(error) = &result
-                    && !has_failed
-                {
-                    tracing::warn!(%error, "cannot save changes into the bucket; pushes and deletions get 503 until it works");
-                }
-                has_failed = result.is_err();
-                pause = if has_failed { PAUSE_MAX.min(2 * pause) } else { GATHERED_FOR };
+                // The period limits the back-off, which must be longer here.
+                worker.set_period(PAUSE_MAX);
+                worker.record(&result);
+                worker.set_period(GATHERED_FOR);
                 for waiter in waiting {
                     // The client may be gone.
-                    let _ = waiter.send(!has_failed);
+                    let _ = waiter.send(result.is_ok());
                 }
             }
         });

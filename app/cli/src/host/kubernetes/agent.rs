@@ -8,7 +8,7 @@ use clap::Args;
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_runtime::disk::RealDisk;
-use dockless_runtime::{ProblemKind, Reporter, Runtime};
+use dockless_runtime::{ProblemKind, Runtime, Worker};
 use futures_util::FutureExt as _;
 
 use super::hosts::Hosts;
@@ -50,7 +50,7 @@ pub(super) struct Agent {
 struct Keeper {
     agent: Arc<Agent>,
     runtime: Runtime,
-    reporter: Reporter,
+    worker: Worker,
     /// The data directory, as this process sees it.
     data: PathBuf,
     /// The latest address of the fallback. It stays while DNS fails.
@@ -73,8 +73,11 @@ impl Agent {
                     .budget
                     .raise_cache_floor(disk.f_blocks.saturating_mul(disk.f_frsize) / 100 * FREE_PERCENT);
             }
-            let (agent, reporter) = (Arc::new(self.clone()), runtime.reporter());
-            Keeper { agent, runtime: runtime.clone(), reporter, data: data.to_owned(), fallback: None }
+            let agent = Arc::new(self.clone());
+            let worker = Worker::every(runtime, "keeping containerd configured", REPAIR_EVERY)
+                .first_after(REPAIR_EVERY)
+                .reporting(&NOT_CONFIGURED);
+            Keeper { agent, runtime: runtime.clone(), worker, data: data.to_owned(), fallback: None }
                 .start()
                 .boxed_local()
         };
@@ -99,8 +102,7 @@ impl Keeper {
     async fn start(mut self) {
         self.check().await;
         self.runtime.clone().spawn("keep containerd configured", async move {
-            loop {
-                self.runtime.clock.sleep(REPAIR_EVERY).await;
+            while self.worker.next_round().await {
                 self.check().await;
             }
         });
@@ -114,7 +116,7 @@ impl Keeper {
             (agent.repair(&data, fallback.as_ref()).map_err(|failure| failure.message), fallback)
         };
         if let Ok((repaired, fallback)) = self.runtime.blocking("check containerd's files", repair).await {
-            self.reporter.record(&NOT_CONFIGURED, &repaired);
+            self.worker.record(&repaired);
             self.fallback = fallback;
         }
     }
