@@ -5,26 +5,23 @@ use std::path::{Path, PathBuf};
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_registry::access::{Access, KEY_BYTES, OpenError, TOKEN_KEY_FILE, open_or_create_key};
-use dockless_runtime::disk::{create_dir_durable, write_file_durable};
-use dockless_runtime::{Disk, Runtime, Worker};
+use dockless_runtime::{Disk, Runtime, StateFile, Worker};
 use dockless_store::DataDirectory;
 
 use super::failed;
 
 /// The key for tokens of a node that has never needed logins. Its file would say that the node had.
 pub(super) struct UnsavedKey {
-    directory: PathBuf,
+    file: StateFile<Vec<u8>>,
     key: [u8; KEY_BYTES],
 }
 
 impl UnsavedKey {
     /// Writes the key; whether that worked.
     pub(super) fn save(&self, disk: &dyn Disk) -> bool {
-        let path = self.directory.join(TOKEN_KEY_FILE);
-        let written = create_dir_durable(disk, &self.directory)
-            .and_then(|()| write_file_durable(disk, &path, &self.key, true));
+        let written = self.file.save(disk, &self.key.to_vec());
         if let Err(error) = &written {
-            tracing::warn!(path = %path.display(), %error, "cannot store the key for tokens; they end with a restart");
+            tracing::warn!(%error, "cannot store the key for tokens; they end with a restart");
         }
         written.is_ok()
     }
@@ -52,7 +49,8 @@ fn read(runtime: Runtime, settings: &Settings, keys: &Path) -> Result<(Access, O
         None => {
             let mut key = [0; KEY_BYTES];
             runtime.entropy.fill(&mut key);
-            unsaved = Some(UnsavedKey { directory: keys.to_owned(), key });
+            let file = StateFile::bytes(keys.join(TOKEN_KEY_FILE), KEY_BYTES).creating_directory();
+            unsaved = Some(UnsavedKey { file, key });
             key
         }
     };

@@ -1,6 +1,6 @@
 //! Where the blobs of the node are: on its disk, or in a bucket.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_meta::Ledger;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{ProblemKind, Runtime, Worker, disk};
+use dockless_runtime::{ProblemKind, Runtime, StateFile, Worker};
 use dockless_store::{
     BlobStore, BucketSettings, BucketStore, DataDirectory, FilesystemStore, Service, StoreError,
 };
@@ -71,24 +71,25 @@ pub(super) async fn open(
 ) -> Result<Blobs, Failure> {
     let mut blobs = Blobs { store: disk, buckets: Vec::new() };
     let mut opened = Vec::new();
-    let (sections, marker) = (settings.buckets(&*runtime.disk)?, directory.path().join(ONLY_SHARED_FILE));
+    let sections = settings.buckets(&*runtime.disk)?;
+    let marker = StateFile::marker(directory.path().join(ONLY_SHARED_FILE)).public();
     let exists = |path: &Path| runtime.disk.stat(path).is_ok();
     let note_only_shared = |is_so: bool| match is_so {
-        true => disk::write_file_durable(&*runtime.disk, &marker, b"", false),
-        false => disk::remove_durable(&*runtime.disk, &marker),
+        true => marker.save(&*runtime.disk, &()),
+        false => marker.remove(&*runtime.disk),
     };
     let are_all_shared = sections.iter().all(|section| section.shared_prefix.is_some());
-    let has_none = are_all_shared && (exists(&marker) || !exists(&directory.path().join(BUCKET_ID_FILE)));
-    if !sections.is_empty() && has_none != exists(&marker) {
-        note_only_shared(has_none).map_err(failed("cannot use the file bucket.shared"))?;
+    let has_none =
+        are_all_shared && (exists(marker.path()) || !exists(&directory.path().join(BUCKET_ID_FILE)));
+    if !sections.is_empty() && has_none != exists(marker.path()) {
+        note_only_shared(has_none).map_err(failed("cannot open the bucket for blobs"))?;
     }
     let places = Vec::from_iter(
         sections.iter().map(|one| (&one.endpoint, &one.bucket, &one.prefix, &one.shared_prefix)),
     );
     let places = dockless_oci::Digest::sha256(serde_json::json!(places).to_string().as_bytes()).to_string();
-    let known = directory.path().join(KNOWN_FILE);
-    let is_known =
-        disk::read_file(&*runtime.disk, &known, places.len()).is_ok_and(|text| text == places.as_bytes());
+    let known = StateFile::<String>::text(directory.path().join(KNOWN_FILE), places.len()).public();
+    let is_known = known.load(&*runtime.disk).is_ok_and(|known| known.as_ref() == Some(&places));
     for (position, bucket) in sections.into_iter().enumerate() {
         let section = match &bucket.service {
             Service::S3 { .. } => "storage.s3",
@@ -98,7 +99,7 @@ pub(super) async fn open(
         let hint = format!(
             "`{section}` must name an existing bucket and a key that may read, write, delete and list it"
         );
-        let id = node_id(runtime, directory).map_err(failed("cannot use the file bucket.id"))?;
+        let id = node_id(runtime, directory).map_err(failed("cannot open the bucket for blobs"))?;
         let stores = Box::pin(open_section(
             runtime,
             blobs.store.clone(),
@@ -117,10 +118,10 @@ pub(super) async fn open(
     if !opened.is_empty() {
         if !is_known {
             // The next start tries again.
-            let _full_disk = disk::write_file_durable(&*runtime.disk, &known, places.as_bytes(), false);
+            let _full_disk = known.save(&*runtime.disk, &places);
         }
         let has_none = blobs.buckets.iter().all(|store| store.is_shared());
-        if has_none != exists(&marker) {
+        if has_none != exists(marker.path()) {
             // The next start finds it out again.
             let _full_disk = note_only_shared(has_none);
         }
@@ -157,14 +158,12 @@ async fn open_section(
 
 /// The id by which this data directory owns a prefix. It is created on first use.
 fn node_id(runtime: &Runtime, directory: &DataDirectory) -> io::Result<String> {
-    let path = directory.path().join(BUCKET_ID_FILE);
-    match disk::read_file(&*runtime.disk, &path, 4 * ID_BYTES) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            let id = hex_id(&*runtime.entropy, ID_BYTES);
-            disk::write_file_durable(&*runtime.disk, &path, id.as_bytes(), false).map(|()| id)
-        }
-        read => Ok(String::from_utf8_lossy(&read?).trim().to_owned()),
+    let file = StateFile::bytes(directory.path().join(BUCKET_ID_FILE), 4 * ID_BYTES).public();
+    if let Some(id) = file.load(&*runtime.disk)? {
+        return Ok(String::from_utf8_lossy(&id).trim().to_owned());
     }
+    let id = hex_id(&*runtime.entropy, ID_BYTES);
+    file.save(&*runtime.disk, &id.clone().into_bytes()).map(|()| id)
 }
 
 /// Passes keys that changed on disk to the stores, each with its position in [`Settings::buckets`].

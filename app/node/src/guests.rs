@@ -1,7 +1,7 @@
 //! Connects guests and members: what a member does for guests, and how a guest uses the members.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,8 +12,7 @@ use dockless_config::failure::Failure;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::Registry;
 use dockless_rest::guests::{Greeting, GuestStatus, KnownGuest, KnownMember, Welcome};
-use dockless_runtime::disk::{read_file, write_file_durable};
-use dockless_runtime::{Runtime, async_trait};
+use dockless_runtime::{Runtime, StateFile, async_trait};
 use dockless_swarm::{Host, Swarm};
 use dockless_transport::{GuestToken, Issuer, NodeKey, Permit};
 use dockless_upstream::Members;
@@ -54,9 +53,9 @@ pub(super) async fn join(
     let mut seed = [0; 32];
     runtime.entropy.fill(&mut seed);
     let key = NodeKey::from_seed(seed);
-    let (file, issuer) = (data.join(REPLACED_FILE), token.issuer.to_string());
-    let was_replaced =
-        read_file(&*runtime.disk, &file, issuer.len()).is_ok_and(|known| known == issuer.as_bytes());
+    let issuer = token.issuer.to_string();
+    let file = StateFile::<String>::text(data.join(REPLACED_FILE), issuer.len()).public();
+    let was_replaced = file.load(&*runtime.disk).is_ok_and(|known| known.as_ref() == Some(&issuer));
     let is_replaced = Arc::new(AtomicBool::new(was_replaced));
     let tls = token.tls(&key, is_replaced.clone()).map_err(|error| Failure::failed(error.to_string()))?;
     let members = Members::open(runtime.clone(), tls, token.addresses, data.join(FILE), is_replaced.clone())
@@ -83,7 +82,7 @@ struct MembersOfGuest {
     is_replaced: Arc<AtomicBool>,
     /// Whether `file` has `issuer`. After a restart, only an excluded machine may be in reach.
     is_saved: AtomicBool,
-    file: PathBuf,
+    file: StateFile<String>,
     issuer: String,
 }
 
@@ -96,11 +95,9 @@ impl Host for MembersOfGuest {
     async fn greet(&self, addresses: Vec<SocketAddr>) -> Option<Vec<KnownGuest>> {
         let guests = self.members.greet(addresses).await;
         if self.is_token_replaced() && !self.is_saved.load(Ordering::SeqCst) {
-            let (disk, file, issuer) = (self.runtime.disk.clone(), self.file.clone(), self.issuer.clone());
-            let write = move || write_file_durable(&*disk, &file, issuer.as_bytes(), false);
             // The next greeting tries again.
-            let written = self.runtime.blocking("note a replaced token", write).await;
-            self.is_saved.store(matches!(written, Ok(Ok(()))), Ordering::SeqCst);
+            let written = self.file.save_async(&self.runtime, &self.issuer).await;
+            self.is_saved.store(written.is_ok(), Ordering::SeqCst);
         }
         guests
     }

@@ -1,7 +1,6 @@
 //! Makes a running node a guest or an agent: it keeps the token, and starts again with it.
 
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +11,7 @@ use dockless_config::join::{AgentInvitation, Role};
 use dockless_config::{AgentToken, Settings};
 use dockless_meta::Ledger as _;
 use dockless_registry::access::Access;
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime, timeout};
+use dockless_runtime::{Disk, Runtime, StateFile, timeout};
 use dockless_upstream::Servers;
 use futures_util::future::Either;
 use http::header::AUTHORIZATION;
@@ -31,19 +29,21 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 /// How long the servers of an agent may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
+fn token_file(data: &Path) -> StateFile<Vec<u8>> {
+    StateFile::bytes(data.join(FILE), FILE_BYTES_MAX).creating_directory()
+}
+
 /// The configuration with the token that `dockless join` has given the node, unless it has one of its own. Blocks.
 ///
 /// # Errors
 /// The token cannot be read, or contradicts the configuration.
 pub fn with_joined_token(settings: Settings, disk: &dyn Disk, data: &Path) -> Result<Settings, Failure> {
-    let path = data.join(FILE);
-    let token = match read_file(disk, &path, FILE_BYTES_MAX) {
-        Ok(token) if !settings.agent.is_on() => token,
+    let token = match token_file(data).load(disk) {
+        Ok(Some(token)) if !settings.agent.is_on() => token,
         Ok(_) => return Ok(settings),
         // Opening the data directory says what is wrong with it.
         Err(_) if disk.list(data).is_err() => return Ok(settings),
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(settings),
-        Err(error) => return Err(Failure::failed(format!("cannot read `{}`: {error}", path.display()))),
+        Err(error) => return Err(Failure::failed(error.to_string())),
     };
     settings.as_cache(disk, &String::from_utf8_lossy(&token)).map_err(|error| {
         Failure::usage(format!("`dockless join` has made this node a cache: {error}"))
@@ -55,7 +55,7 @@ pub fn with_joined_token(settings: Settings, disk: &dyn Disk, data: &Path) -> Re
 pub(super) struct Joining {
     runtime: Runtime,
     settings: Settings,
-    path: PathBuf,
+    file: StateFile<Vec<u8>>,
     cluster: Arc<Cluster>,
     access: Arc<Access>,
     restart: Arc<Notify>,
@@ -66,7 +66,7 @@ impl Joining {
         Self {
             runtime: context.runtime.clone(),
             settings: context.settings.clone(),
-            path: context.data.join(FILE),
+            file: token_file(&context.data),
             cluster: services.cluster.clone(),
             access: services.access.clone(),
             restart: context.restart.clone(),
@@ -80,12 +80,10 @@ impl Joining {
         if let Some((servers, agents)) = check.await.map_err(failed("cannot check the token"))?? {
             self.try_login(&servers, &agents).await?;
         }
-        let (disk, path) = (self.runtime.disk.clone(), self.path.clone());
-        let keep = self.runtime.blocking("keep a token", move || {
-            create_dir_durable(&*disk, path.parent().unwrap_or(&path))?;
-            write_file_durable(&*disk, &path, token.as_bytes(), true)
-        });
-        keep.await.map_err(failed("cannot keep the token"))?.map_err(failed("cannot keep the token"))?;
+        self.file
+            .save_async(&self.runtime, &token.into_bytes())
+            .await
+            .map_err(failed("cannot keep the token"))?;
         self.restart.notify_one();
         Ok(())
     }
@@ -126,7 +124,7 @@ impl Joining {
     fn check_present_role(&self, role: Role) -> Result<Option<String>, Failure> {
         let refuse = |why: &str| Err(Failure::failed(why.to_owned()));
         if self.settings.agent.is_on() {
-            let kept = read_file(&*self.runtime.disk, &self.path, FILE_BYTES_MAX).ok();
+            let kept = self.file.load(&*self.runtime.disk).ok().flatten();
             let kept = kept.and_then(|token| String::from_utf8(token).ok());
             return match kept.filter(|token| self.settings.agent.has_token(token)) {
                 Some(token) if Role::of(&token)? == role => Ok(Some(token)),

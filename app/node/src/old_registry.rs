@@ -13,8 +13,8 @@ use dockless_meta::Ledger;
 use dockless_oci::distribution::ROOT;
 use dockless_registry::gc::{Cursor, Wait};
 use dockless_registry::{Error, InternalRegistry};
-use dockless_runtime::Runtime;
-use dockless_runtime::disk::{create_dir_durable, remove_durable, write_file_durable};
+use dockless_runtime::disk::{create_dir_durable, write_file_durable};
+use dockless_runtime::{Runtime, StateFile};
 use dockless_store::{BucketFiles, DataDirectory, SavedMetadata, StoreError};
 
 use super::bind::Bound;
@@ -218,13 +218,11 @@ async fn collect(
     }
     bytes += registry.deleter().sweep_old_registry().await?.bytes;
     tracing::info!(bytes, "freed the space of deleted images, as `garbage-collect` has asked");
-    let (disk, requests) = (runtime.disk.clone(), [PRUNE_FILE, COLLECT_FILE].map(|file| data.join(file)));
-    let remove = move || {
-        let mut existing = requests.iter().filter(|request| disk.stat(request).is_ok());
-        existing.try_for_each(|request| remove_durable(&*disk, request))
-    };
-    let removed = runtime.blocking("remove a request", remove).await?;
-    removed.map_err(|error| Error::Internal(format!("cannot remove the request: {error}")))
+    for request in [PRUNE_FILE, COLLECT_FILE] {
+        let removed = StateFile::marker(data.join(request)).remove_async(runtime).await;
+        removed.map_err(|error| Error::Internal(error.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Deletes the manifests without a tag. As in distribution, pulls do not count: after a kill they are unknown.

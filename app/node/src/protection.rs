@@ -5,14 +5,13 @@
 
 mod exposure;
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_registry::access::TOKEN_KEY_FILE;
-use dockless_runtime::Disk;
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+use dockless_runtime::{Disk, StateFile};
 
 pub(super) use self::exposure::Exposure;
 
@@ -99,14 +98,14 @@ pub(super) struct Present<'a> {
     pub(super) members_have_logins: bool,
 }
 
+fn record_file(keys: &Path) -> StateFile<Vec<u8>> {
+    StateFile::bytes(keys.join(FILE), FILE_BYTES_MAX).creating_directory()
+}
+
 impl LastProtection {
     pub(super) fn read(disk: &dyn Disk, keys: &Path) -> Result<Self, Failure> {
-        let path = keys.join(FILE);
-        let text = match read_file(disk, &path, FILE_BYTES_MAX) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(Failure::failed(format!("cannot read `{}`: {error}", path.display()))),
-        };
+        let bytes = record_file(keys).load(disk).map_err(|error| Failure::failed(error.to_string()))?;
+        let text = String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned();
         Ok(Self { keys: keys.to_owned(), text, is_saved: true })
     }
 
@@ -114,14 +113,13 @@ impl LastProtection {
     /// made it.
     pub(super) fn restore(disk: &dyn Disk, keys: &Path, text: Option<String>) -> io::Result<()> {
         let text = text.unwrap_or_else(|| format!("{UNKNOWN}\n"));
-        create_dir_durable(disk, keys)?;
-        write_file_durable(disk, &keys.join(FILE), format!("{text}{RESTORED}\n").as_bytes(), true)
+        record_file(keys).save(disk, &format!("{text}{RESTORED}\n").into_bytes())
     }
 
     /// Notes that the record has come from a backup.
     pub(super) fn mark_restored(disk: &dyn Disk, keys: &Path) -> Result<(), Failure> {
         Self::restore(disk, keys, Some(Self::read(disk, keys)?.text))
-            .map_err(|error| Failure::failed(format!("cannot write to `{}`: {error}", keys.display())))
+            .map_err(|error| Failure::failed(error.to_string()))
     }
 
     fn was_set(&self, key: &str) -> bool {
@@ -246,12 +244,10 @@ impl LastProtection {
         if self.is_saved {
             return;
         }
-        let path = self.keys.join(FILE);
-        let written = create_dir_durable(disk, &self.keys)
-            .and_then(|()| write_file_durable(disk, &path, self.text.as_bytes(), true));
+        let written = record_file(&self.keys).save(disk, &self.text.clone().into_bytes());
         self.is_saved = written.is_ok();
         if let Err(error) = written {
-            tracing::warn!(path = %path.display(), %error, "cannot record the protection; the next start tries again");
+            tracing::warn!(%error, "cannot record the protection; the next start tries again");
         }
     }
 }

@@ -12,8 +12,8 @@ use dockless_cluster::{Cluster, ClusterError};
 use dockless_config::Settings;
 use dockless_config::failure::Failure;
 use dockless_rest::nodes::ClusterMember;
-use dockless_runtime::disk::{remove_durable, remove_tree, write_file_durable};
-use dockless_runtime::{Disk, ProblemKind, Runtime, Worker};
+use dockless_runtime::disk::remove_tree;
+use dockless_runtime::{Disk, ProblemKind, Runtime, StateFile, Worker};
 use rustix::fs::Mode;
 use rustix::process::{Signal, geteuid, getpid, kill_process};
 
@@ -161,11 +161,9 @@ impl StatefulSet {
 
     /// Returns whether the file was written.
     async fn note_removal(&self) -> bool {
-        let (disk, path) = (self.runtime.disk.clone(), self.data.join(REMOVED));
-        let written =
-            self.runtime.blocking("note the removal", move || write_file_durable(&*disk, &path, b"", true));
-        let written = written.await.map_err(io::Error::other).flatten();
-        written
+        StateFile::marker(self.data.join(REMOVED))
+            .save_async(&self.runtime, &())
+            .await
             .inspect_err(
                 |error| tracing::warn!(%error, "cannot record that this node was removed from its cluster"),
             )
@@ -194,7 +192,8 @@ fn request_change_of_group(data: &Path) {
 
 /// Deletes the directories with the images of a removed node. Files, such as an audit log, stay.
 fn empty_if_removed(disk: &dyn Disk, data: &Path) -> io::Result<()> {
-    match disk.stat(&data.join(REMOVED)) {
+    let marker = StateFile::marker(data.join(REMOVED));
+    match disk.stat(marker.path()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         found => found?,
     };
@@ -205,7 +204,7 @@ fn empty_if_removed(disk: &dyn Disk, data: &Path) -> io::Result<()> {
         }
     }
     disk.sync_dir(data)?;
-    remove_durable(disk, &data.join(REMOVED))
+    marker.remove(disk)
 }
 
 #[cfg(test)]

@@ -1,15 +1,13 @@
 //! `dockless login` and `logout`: logins for machines without docker or podman.
 
-use std::io::ErrorKind;
-use std::path::PathBuf;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use console::Term;
 use dockless_config::failure::{Exit, Failure};
 use dockless_registry::CopyEndpoint as _;
-use dockless_runtime::disk::{RealDisk, create_dir_durable, read_file, write_file_durable};
+use dockless_runtime::StateFile;
+use dockless_runtime::disk::RealDisk;
 use dockless_upstream::{Account, Settings};
 use serde_json::{Map, Value, json};
 
@@ -50,7 +48,7 @@ pub(crate) struct Logout {
 
 /// The file of `dockless login`, in the format of docker and podman.
 struct Stored {
-    path: PathBuf,
+    file: StateFile<Value>,
     logins: Map<String, Value>,
 }
 
@@ -59,20 +57,24 @@ impl Stored {
         let no_home =
             || Failure::usage("there is no directory for logins").hint("set HOME or XDG_CONFIG_HOME");
         let path = files.own.clone().ok_or_else(no_home)?;
-        let failed = |why: String| Failure::failed(format!("cannot read `{}`: {why}", path.display()));
-        let file: Value = match read_file(&RealDisk, &path, FILE_BYTES_MAX) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?,
-            Err(error) if error.kind() == ErrorKind::NotFound => Value::Null,
-            Err(error) => return Err(failed(error.to_string())),
-        };
-        Ok(Self { logins: file["auths"].as_object().cloned().unwrap_or_default(), path })
+        let file = StateFile::<Value>::with_format(
+            path,
+            FILE_BYTES_MAX,
+            |value| Ok(output::json_text(value).map_err(|failure| failure.message)?.into_bytes()),
+            |bytes| Ok(serde_json::from_slice(bytes)?),
+        )
+        .creating_directory();
+        let stored = file.load(&RealDisk).map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(Self {
+            logins: stored.unwrap_or_default()["auths"].as_object().cloned().unwrap_or_default(),
+            file,
+        })
     }
 
     fn write(&self) -> Result<(), Failure> {
-        let text = output::json_text(&json!({ "auths": self.logins }))?;
-        let written = self.path.parent().map_or(Ok(()), |directory| create_dir_durable(&RealDisk, directory));
-        let written = written.and_then(|()| write_file_durable(&RealDisk, &self.path, text.as_bytes(), true));
-        written.map_err(|error| Failure::failed(format!("cannot write `{}`: {error}", self.path.display())))
+        self.file
+            .save(&RealDisk, &json!({ "auths": self.logins }))
+            .map_err(|error| Failure::failed(error.to_string()))
     }
 }
 

@@ -9,8 +9,7 @@ use dockless_node::{COLLECT_FILE, PRUNE_FILE};
 use dockless_registry::access::Namespace;
 use dockless_rest::operations as op;
 use dockless_rest::storage::{Collect, Deleted, Prune, Pruned};
-use dockless_runtime::Runtime;
-use dockless_runtime::disk::write_file_durable;
+use dockless_runtime::{Runtime, StateFile};
 
 use super::brief_node::BriefNode;
 use super::gc::{self, Gc};
@@ -111,8 +110,10 @@ impl GarbageCollect {
             });
         }
         let request = data.join(if self.is_pruning() { PRUNE_FILE } else { COLLECT_FILE });
-        let written = write_file_durable(&*disk, &request, b"", false);
-        written.map_err(|error| Failure::failed(format!("cannot write to `{}`: {error}", data.display())))?;
+        StateFile::marker(request)
+            .public()
+            .save(&*disk, &())
+            .map_err(|error| Failure::failed(error.to_string()))?;
         output::line(&format!("{because}; it collects at its next start without read-only mode"))?;
         output::line("it need not be stopped or read-only for this command")
     }

@@ -13,8 +13,8 @@ use dockless_config::failure::Failure;
 use dockless_config::units::Period;
 use dockless_node::{DETACH_FILE, restore};
 use dockless_oci::RepositoryName;
-use dockless_runtime::disk::{RealDisk, create_dir_durable, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::disk::RealDisk;
+use dockless_runtime::{Disk, Runtime, StateFile};
 use dockless_store::{DataDirectory, StoreError};
 
 use super::backup::{not_written, report};
@@ -102,9 +102,8 @@ impl Restore {
         let blobs = origin.blobs(&RealDisk, &data)?;
         if self.outside_swarm {
             // First, so that not even an interrupted restore joins the swarm.
-            create_dir_durable(&RealDisk, &to.swarm()).map_err(not_written(&data))?;
-            write_file_durable(&RealDisk, &to.swarm().join(DETACH_FILE), b"", true)
-                .map_err(not_written(&data))?;
+            let marker = StateFile::marker(to.swarm().join(DETACH_FILE)).creating_directory();
+            marker.save(&RealDisk, &()).map_err(|error| Failure::failed(error.to_string()))?;
         } else if origin.is_member(&RealDisk) {
             output::note(
                 "this is the backup of a member of a swarm: the node joins that swarm again, and follows its deletions; to get \

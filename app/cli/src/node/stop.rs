@@ -7,8 +7,7 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_node::LEFT_BEHIND_FILE;
 use dockless_rest::operations as op;
-use dockless_runtime::disk::read_file;
-use dockless_runtime::{Runtime, timeout};
+use dockless_runtime::{Runtime, StateFile, timeout};
 use dockless_store::DataDirectory;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde::Serialize;
@@ -101,8 +100,11 @@ impl Stop {
                 process.as_raw_nonzero()
             )));
         }
-        let list = read_file(&*runtime.disk, &data.join("swarm").join(LEFT_BEHIND_FILE), LIST_BYTES_MAX).ok();
-        let list = list.and_then(|list| serde_json::from_slice::<(usize, Vec<String>)>(&list).ok());
+        let file = StateFile::<(usize, Vec<String>)>::json(
+            data.join("swarm").join(LEFT_BEHIND_FILE),
+            LIST_BYTES_MAX,
+        );
+        let list = file.load(&*runtime.disk).ok().flatten();
         let (uncopied, repositories) =
             list.map_or_else(Default::default, |(count, names)| (Some(count), names));
         if self.node.json {

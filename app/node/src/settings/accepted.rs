@@ -4,16 +4,14 @@
 //! for each accepted name. If the upstream was removed since, the line goes on with its [`Removal`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use dockless_config::failure::Failure;
 use dockless_meta::{Ledger, LedgerError, NodeId, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{InternalRegistry, signature_subject};
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, FormatError, Runtime, StateFile};
 
 use super::loaded::Loaded;
 use super::state::InForce;
@@ -40,7 +38,7 @@ struct Removal {
 
 /// The upstreams that this node uses, or has used.
 pub(super) struct AcceptedUpstreams {
-    keys: PathBuf,
+    file: StateFile<Record>,
     /// `None` at a start without the file. The last run has then used all upstreams.
     record: Option<Record>,
     /// What the file has, if it exists.
@@ -59,21 +57,30 @@ pub(super) struct Node<'a> {
     pub(super) has_other_members: bool,
 }
 
+fn encode(record: &Record) -> Result<Vec<u8>, FormatError> {
+    let line = |(name, removal): (&String, &Option<Removal>)| match removal {
+        Some(Removal { at_ms, manifests }) => format!("{name} {at_ms} {manifests}\n"),
+        None => format!("{name}\n"),
+    };
+    Ok(record.iter().map(line).collect::<String>().into_bytes())
+}
+
+fn decode(bytes: &[u8]) -> Result<Record, FormatError> {
+    let entry = |line: &str| {
+        let mut words = line.split(' ');
+        let name = words.next().unwrap_or_default().to_owned();
+        let mut numbers = words.map(|word| word.parse().unwrap_or(0));
+        (name, numbers.next().map(|at_ms| Removal { at_ms, manifests: numbers.next().unwrap_or(0) }))
+    };
+    Ok(String::from_utf8_lossy(bytes).lines().map(entry).collect())
+}
+
 impl AcceptedUpstreams {
     pub(super) fn read(disk: &dyn Disk, keys: &Path) -> Result<Self, Failure> {
-        let path = keys.join(FILE);
-        let entry = |line: &str| {
-            let mut words = line.split(' ');
-            let name = words.next().unwrap_or_default().to_owned();
-            let mut numbers = words.map(|word| word.parse().unwrap_or(0));
-            (name, numbers.next().map(|at_ms| Removal { at_ms, manifests: numbers.next().unwrap_or(0) }))
-        };
-        let saved: Option<Record> = match read_file(disk, &path, FILE_BYTES_MAX) {
-            Ok(bytes) => Some(String::from_utf8_lossy(&bytes).lines().map(entry).collect()),
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(Failure::failed(format!("cannot read `{}`: {error}", path.display()))),
-        };
-        Ok(Self { keys: keys.to_owned(), record: saved.clone(), saved, was_replicated: None })
+        let file =
+            StateFile::with_format(keys.join(FILE), FILE_BYTES_MAX, encode, decode).creating_directory();
+        let saved = file.load(disk).map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(Self { file, record: saved.clone(), saved, was_replicated: None })
     }
 
     /// Whether the node has entered a cluster since the last update, and so has another ledger.
@@ -136,28 +143,14 @@ impl AcceptedUpstreams {
             in_force.left_out.push(name);
         }
         if self.saved.as_ref() != Some(&record) {
-            self.save(&*node.runtime.disk, &record);
+            match self.file.save(&*node.runtime.disk, &record) {
+                Ok(()) => self.saved = Some(record.clone()),
+                // A node with a full disk must start.
+                Err(error) => tracing::warn!(%error, "cannot record the upstreams in use"),
+            }
         }
         self.record = Some(record);
         problems
-    }
-
-    /// A failure is only logged, so that a node with a full disk starts.
-    fn save(&mut self, disk: &dyn Disk, record: &Record) {
-        let path = self.keys.join(FILE);
-        let line = |(name, removal): (&String, &Option<Removal>)| match removal {
-            Some(Removal { at_ms, manifests }) => format!("{name} {at_ms} {manifests}\n"),
-            None => format!("{name}\n"),
-        };
-        let text: String = record.iter().map(line).collect();
-        let written = create_dir_durable(disk, &self.keys)
-            .and_then(|()| write_file_durable(disk, &path, text.as_bytes(), true));
-        match written {
-            Ok(()) => self.saved = Some(record.clone()),
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot record the upstreams in use")
-            }
-        }
     }
 }
 

@@ -1,13 +1,11 @@
 //! What was learnt of registries with signed files: their keys, and the time of the newest list of each repository.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use dockless_config as config;
 use dockless_config::failure::Failure;
-use dockless_runtime::Disk;
-use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
+use dockless_runtime::{Disk, StateFile};
 use serde::{Deserialize, Serialize};
 
 use super::Address;
@@ -17,7 +15,7 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// The file of this user, `dockless/files.json` in the directory for configuration.
 pub(super) struct Known {
-    path: PathBuf,
+    file: StateFile<BTreeMap<String, KnownNamespace>>,
     repositories: BTreeMap<String, KnownNamespace>,
 }
 
@@ -42,27 +40,20 @@ impl Known {
             Failure::usage("there is no directory for the keys of registries")
                 .hint("set HOME or XDG_CONFIG_HOME")
         })?;
-        let path = directory.join("dockless/files.json");
-        let failed = |reason: String| Failure::failed(format!("cannot read `{}`: {reason}", path.display()));
-        let repositories = match read_file(disk, &path, FILE_BYTES_MAX) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?,
-            Err(error) if error.kind() == ErrorKind::NotFound => BTreeMap::new(),
-            Err(error) => return Err(failed(error.to_string())),
-        };
-        Ok(Self { path, repositories })
+        let file = StateFile::with_format(
+            directory.join("dockless/files.json"),
+            FILE_BYTES_MAX,
+            |repositories| Ok(serde_json::to_vec_pretty(repositories)?),
+            |bytes| Ok(serde_json::from_slice(bytes)?),
+        )
+        .creating_directory();
+        let repositories = file.load(disk).map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(Self { file, repositories: repositories.unwrap_or_default() })
     }
 
     /// Writes the file.
     pub(super) fn save(&self, disk: &dyn Disk) -> Result<(), Failure> {
-        let failed = |error: std::io::Error| {
-            Failure::failed(format!("cannot write `{}`: {error}", self.path.display()))
-        };
-        let text = serde_json::to_vec_pretty(&self.repositories)
-            .map_err(|error| Failure::failed(error.to_string()))?;
-        if let Some(directory) = self.path.parent() {
-            create_dir_durable(disk, directory).map_err(failed)?;
-        }
-        write_file_durable(disk, &self.path, &text, true).map_err(failed)
+        self.file.save(disk, &self.repositories).map_err(|error| Failure::failed(error.to_string()))
     }
 
     /// The repositories, in order.

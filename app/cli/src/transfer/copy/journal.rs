@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use dockless_config as config;
 use dockless_config::failure::Failure;
-use dockless_runtime::disk::{RealDisk, read_file, write_file_durable};
-use dockless_runtime::{Disk as _, async_trait};
+use dockless_runtime::disk::RealDisk;
+use dockless_runtime::{StateFile, async_trait};
 use dockless_sync::UploadJournal;
 
 /// More than an entry needs.
@@ -18,22 +18,24 @@ impl UploadFiles {
     pub(super) fn find() -> Result<Self, Failure> {
         Ok(Self(config::cache_directory(&config::environment()?).map(|cache| cache.join("uploads"))))
     }
+
+    fn file(&self, key: &str) -> Option<StateFile<Vec<u8>>> {
+        Some(StateFile::bytes(self.0.as_ref()?.join(key), ENTRY_BYTES_MAX).creating_directory())
+    }
 }
 
 #[async_trait]
 impl UploadJournal for UploadFiles {
     async fn read(&self, key: &str) -> Option<String> {
-        String::from_utf8(read_file(&RealDisk, &self.0.as_ref()?.join(key), ENTRY_BYTES_MAX).ok()?).ok()
+        String::from_utf8(self.file(key)?.load(&RealDisk).ok()??).ok()
     }
 
     async fn write(&self, key: &str, entry: Option<String>) {
-        let Some(directory) = &self.0 else { return };
+        let Some(file) = self.file(key) else { return };
         // A read-only home directory only means that an interrupted upload begins again.
         let _ = match entry {
-            Some(entry) => RealDisk
-                .create_dir_all(directory)
-                .and_then(|()| write_file_durable(&RealDisk, &directory.join(key), entry.as_bytes(), true)),
-            None => RealDisk.remove(&directory.join(key)),
+            Some(entry) => file.save(&RealDisk, &entry.into_bytes()),
+            None => file.remove(&RealDisk),
         };
     }
 }
