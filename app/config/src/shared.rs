@@ -80,7 +80,7 @@ impl Document {
     /// # Errors
     /// The first mistake, also a key that belongs to one machine.
     pub fn parse(name: &Path, text: &str) -> Result<Self, ConfigError> {
-        if text.trim_start_matches('\u{feff}').trim().is_empty() {
+        if text.trim().is_empty() {
             return Err(invalid(format!(
                 "`{}` is empty; to remove all settings, apply one with only a comment, such as `# none`",
                 name.display()

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dockless_registry::access::Pattern;
+use dockless_runtime::decode_text;
 use dockless_runtime::disk::{self, Disk};
 use dockless_swarm::Token;
 use dockless_upstream::BesideAddress;
@@ -264,7 +265,8 @@ impl Settings {
                 path.display()
             ))
         };
-        read.map(Some).map_err(unreadable)
+        let text = read.and_then(|bytes| decode_text(&bytes).map_err(std::io::Error::other));
+        Ok(Some(text.map_err(unreadable)?.into_bytes()))
     }
 
     /// The token of the swarm to join, when one was given.

@@ -1,7 +1,7 @@
 //! The `[[upstream]]` tables: the registries that a node mirrors.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use dockless_http::Identity;
@@ -12,7 +12,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::file_or_text::as_secret;
-use super::secret::Secret;
+use super::secret::{Secret, read_text};
 use super::settings::Settings;
 use super::units::Period;
 use super::{ConfigError, FileOrText};
@@ -124,15 +124,12 @@ impl Upstream {
     fn accounts(&self, disk: &dyn Disk) -> Result<Vec<Account>, ConfigError> {
         let mut accounts = match &self.auth_file {
             None => Vec::new(),
-            Some(path) => accounts(&read(disk, path)?, &self.address.0)
+            Some(path) => accounts(read_text(disk, path)?.as_bytes(), &self.address.0)
                 .map_err(|error| ConfigError::Contradiction(format!("`{}`: {error}", path.display())))?,
         };
         let password = match (&self.password, &self.password_file) {
             (Some(secret), _) => Some(secret.reveal().to_owned()),
-            (None, Some(path)) => {
-                let text = read(disk, path)?;
-                Some(String::from_utf8_lossy(&text).trim_end_matches(['\r', '\n']).to_owned())
-            }
+            (None, Some(path)) => Some(read_text(disk, path)?.trim_end_matches(['\r', '\n']).to_owned()),
             (None, None) => None,
         };
         if let (Some(username), Some(password)) = (self.username.clone(), password) {
@@ -165,10 +162,6 @@ impl Upstream {
             headers: &[],
         })
     }
-}
-
-fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, ConfigError> {
-    super::secret::read_text(disk, path).map(String::into_bytes)
 }
 
 impl Settings {

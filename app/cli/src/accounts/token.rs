@@ -10,8 +10,8 @@ use dockless_config::units::Period;
 use dockless_registry::access::{Grant, PatternError, Permission, PublicKey, Workload};
 use dockless_rest::accounts::{ChangedRobot, Issuer, Issuers, MadeToken, NewToken, TokenRow, Tokens};
 use dockless_rest::operations as op;
-use dockless_runtime::Runtime;
 use dockless_runtime::disk::read_file;
+use dockless_runtime::{Runtime, decode_text};
 
 use crate::NodeArgs;
 use crate::admin_client::{Received, addresses};
@@ -296,7 +296,8 @@ async fn send(node: &NodeArgs, body: &NewToken) -> Result<(), Failure> {
 fn read_key(path: &Path) -> Result<String, Failure> {
     let failed = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", path.display()));
     let bytes = read_file(&*Runtime::real().disk, path, KEY_BYTES_MAX).map_err(|error| failed(&error))?;
-    let line = String::from_utf8_lossy(&bytes).lines().next().unwrap_or_default().to_owned();
+    let line =
+        decode_text(&bytes).map_err(|error| failed(&error))?.lines().next().unwrap_or_default().to_owned();
     PublicKey::parse(&line).map_err(|error| failed(&error))?;
     Ok(line)
 }

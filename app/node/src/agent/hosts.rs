@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use dockless_config::agent::HostsDirectory;
 use dockless_http::Identity;
-use dockless_runtime::Disk;
 use dockless_runtime::disk::read_file;
+use dockless_runtime::{Disk, decode_text};
 use dockless_upstream::{RegistryHost, UpstreamAddress};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use toml_edit::{DocumentMut, Item, TableLike, Value};
@@ -101,8 +101,8 @@ impl HostsFile<'_> {
             }
             read => read.map_err(|source| HostsError::Unreadable { path: self.path.clone(), source })?,
         };
-        let document: DocumentMut =
-            String::from_utf8_lossy(&bytes).parse().map_err(|_| self.invalid("syntax"))?;
+        let text = decode_text(&bytes).map_err(|_| self.invalid("encoding"))?;
+        let document: DocumentMut = text.parse().map_err(|_| self.invalid("syntax"))?;
         let mirrors =
             document.get("host").and_then(Item::as_table_like).into_iter().flat_map(TableLike::iter);
         let server = document.get("server").and_then(Item::as_str).unwrap_or_default();

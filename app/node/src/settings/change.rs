@@ -12,8 +12,8 @@ use dockless_config::shared::{Document, Edit, OwnEdit};
 use dockless_meta::{ACCOUNT_CHANGES_MAX, AccountChange, Command, Rejection, WebhookCursor};
 use dockless_registry::scans::offered_scans;
 use dockless_rest::settings::{AppliedSettings, Change, ChangeKind, Effect, PastChange};
-use dockless_runtime::Backoff;
 use dockless_runtime::entropy::hex_id;
+use dockless_runtime::{Backoff, decode_text};
 
 use super::loaded::Loaded;
 use super::state::InForce;
@@ -36,7 +36,12 @@ struct Outcome {
 
 fn outcome(live: &LiveSettings, edit: &SettingsEdit, rows: &Rows) -> Result<Outcome, SettingsRefusal> {
     let refused = |error: dockless_config::ConfigError| invalid(error.into());
-    let parse = |text: &str| Document::parse(Path::new("settings"), text).map_err(refused);
+    let parse = |file: &str| {
+        // A client may send a file as it is. One with only a byte-order mark must count as empty.
+        let text =
+            decode_text(file.as_bytes()).map_err(|error| SettingsRefusal::Invalid(error.to_string()))?;
+        Document::parse(Path::new("settings"), &text).map_err(refused)
+    };
     if !matches!(edit, SettingsEdit::Whole(_)) && rows.has_unreadable() {
         let why = "this node cannot read all settings, which `dockless status` explains: upgrade it, or apply them whole";
         return Err(SettingsRefusal::Conflict(why.to_owned()));

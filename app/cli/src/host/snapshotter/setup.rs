@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use dockless_config::failure::Failure;
 use dockless_oci::Platform;
+use dockless_runtime::decode_text;
 use serde_json::{Map, Value, json};
 use toml_edit::{Item, Table, value};
 
@@ -327,7 +328,9 @@ fn allow_unpacking(transfer: &mut Table) -> Result<(), EditError> {
 }
 
 fn with_image_store(text: &str) -> Result<String, EditError> {
-    let old: Map<String, Value> = match text.trim_start_matches('\u{feff}').trim() {
+    // `text` is the file byte for byte, so that it can be restored.
+    let old: Map<String, Value> = match decode_text(text.as_bytes()).map_err(|_| EditError::Encoding)?.trim()
+    {
         "" => Map::new(),
         json => serde_json::from_str(json)?,
     };

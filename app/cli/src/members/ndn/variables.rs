@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use dockless_config as config;
 use dockless_config::failure::Failure;
+use dockless_runtime::decode_text;
 use dockless_runtime::disk::{self, RealDisk};
 
 /// The file in the working directory that has more variables.
@@ -21,8 +22,9 @@ impl Variables {
     /// Reads them.
     pub(super) fn read() -> Result<Self, Failure> {
         let mut variables = config::environment()?;
-        match disk::read_file(&RealDisk, Path::new(FILE), FILE_BYTES_MAX) {
-            Ok(text) => variables.extend(parse(&String::from_utf8_lossy(&text))),
+        let bytes = disk::read_file(&RealDisk, Path::new(FILE), FILE_BYTES_MAX);
+        match bytes.and_then(|bytes| decode_text(&bytes).map_err(std::io::Error::other)) {
+            Ok(text) => variables.extend(parse(&text)),
             // A directory of this name is a virtual environment of Python.
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {}
             Err(error) => return Err(Failure::usage(format!("cannot read `{FILE}`: {error}"))),
