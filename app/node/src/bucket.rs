@@ -14,7 +14,7 @@ use dockless_config::failure::Failure;
 use dockless_meta::Ledger;
 use dockless_registry::Access;
 use dockless_runtime::{
-    Backoff, Impact, Job, ProblemKind, Runtime, Shutdown, ShutdownTrigger, Worker, shutdown,
+    Backoff, Impact, Job, ProblemKind, Runtime, Shutdown, ShutdownTrigger, Worker, shutdown, timeout,
 };
 use dockless_store::{BucketFault, BucketStore, MetadataKey, PROBE_LOOK_EVERY, SnapshotOptions, StoreError};
 
@@ -25,8 +25,8 @@ use super::protection::LastProtection;
 /// How soon a new cluster takes the shared prefix over from the node that created it.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 
-/// The pause after a snapshot has failed, unless they are saved more often.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(60));
+/// The longest pause after a failure.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// The limits of the time between two looks whether a sweep is due, which is `gc.grace` / 4.
 const SWEEP_LOOK_MIN: Duration = Duration::from_secs(1);
@@ -221,7 +221,7 @@ impl Upkeep {
         let every = snapshots.every;
         let mut worker = Worker::every(&self.runtime, "saving the metadata", every)
             .first_after(every.min(FIRST_SAVED_AFTER))
-            .retrying(RETRY)
+            .retrying(Backoff::new(RETRY_AFTER, RETRY_AFTER))
             .reporting(&UNSAVED);
         if let Some(stopping) = stopping {
             worker = worker.until(stopping);
