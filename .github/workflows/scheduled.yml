@@ -13,7 +13,7 @@ jobs:
       fail-fast: false
       matrix:
         # The area `kubernetes` needs cgroup v1, which these runners lack.
-        area: [faults, planted, upgrades, docs, discovery, volumes, clients, engines, installs, platforms]
+        area: [faults, planted, upgrades, docs, volumes, clients, engines, installs, platforms]
     steps:
       - uses: actions/checkout@v4
         # The upgrades build earlier commits.

@@ -48,7 +48,7 @@ const USAGE: &str = "usage: cargo xtask <command>
   test --clients [tests] [FILTER]...
                     with every real client; needs root, installs Debian packages and builds Go tools by name
   test --long [AREA [TEST]...]
-                    faults: many seeds and kills, large swarms; discovery: lookups among many nodes;
+                    faults: many seeds and kills, large swarms;
                     simulation: many seeds of whole swarms and clusters in one process;
                     planted [NAME]...: the seeds find each fault of simulation/planted/; edits the working tree;
                     upgrades [COMMIT]...: rolling upgrades under load from 8c74d0a2 (0.4.0); if named, the refusal of

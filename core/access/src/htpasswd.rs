@@ -2,8 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::policy::{ANONYMOUS, AUTHENTICATED};
 use dockless_runtime::{NotText, decode_text};
+
+use super::policy::{ANONYMOUS, AUTHENTICATED};
 
 /// The largest password file: about 12,000 lines of 80 bytes.
 pub(super) const FILE_BYTES_MAX: usize = 1 << 20;

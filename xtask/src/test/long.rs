@@ -17,9 +17,6 @@ use crate::{cross, image, package};
 /// The step of a release that writes its fixture.
 const WRITE_FIXTURE: &str = "releases::write::";
 
-/// The tests that need an optimised build.
-const LOOKUPS: &str = "simulation::lookups_succeed_";
-
 /// The test of the area `simulation`.
 pub(super) const SEEDS: &str = "seeds::many_seeds_";
 
@@ -47,12 +44,11 @@ const ARM64: &str = "arm64::";
 
 type Area = fn(&Path, &mut Runner<'_>, &[&str]) -> Result<(), String>;
 
-const AREAS: [(&str, Area); 11] = [
+const AREAS: [(&str, Area); 10] = [
     ("faults", faults),
     ("simulation", simulation),
     ("upgrades", upgrades),
     ("docs", docs),
-    ("discovery", discovery),
     ("volumes", volumes),
     ("clients", clients),
     ("engines", other_engines),
@@ -86,7 +82,7 @@ pub(crate) fn run(root: &Path, words: &[&str]) -> Result<(), String> {
 /// High counts of seeds and kills, and large swarms of processes.
 fn faults(root: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
     let with_old_binaries = RELEASES.iter().flat_map(|(_, tests)| *tests);
-    let skipped = [LOOKUPS, SEEDS, DENY, ARM64, WRITE_FIXTURE].iter().chain(with_old_binaries);
+    let skipped = [SEEDS, DENY, ARM64, WRITE_FIXTURE].iter().chain(with_old_binaries);
     let skipped = Vec::from_iter(skipped.flat_map(|name| ["--skip", name]));
     let filter = [&["--include-ignored"], &skipped[..], tests].concat();
     runner.run_selection(&Workspace::read(root)?.all(), Share::All, false, &filter)
@@ -124,10 +120,6 @@ fn docs(root: &Path, _: &mut Runner<'_>, _: &[&str]) -> Result<(), String> {
         .arguments(["doc", "--workspace", "--no-deps", "--locked"])
         .variable("RUSTDOCFLAGS", "-D warnings")
         .run()
-}
-
-fn discovery(_: &Path, runner: &mut Runner<'_>, tests: &[&str]) -> Result<(), String> {
-    runner.run(&["--package=dockless-transport", "--lib", "--release"], &[&["--ignored"], tests].concat())
 }
 
 /// Volumes with the real kernel, under databases and faults.
