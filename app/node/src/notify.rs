@@ -1,4 +1,6 @@
 //! Reports the state of the node to systemd (sd_notify): ready, reloading or stopping.
+//!
+//! The crate `sd-notify` cannot reach a socket in the abstract namespace, which the protocol allows.
 
 #[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;

@@ -12,6 +12,7 @@ use super::{Allocation, DiskBudget, Priority};
 use crate::async_trait;
 use crate::clock::timeout;
 use crate::runtime::Runtime;
+use crate::worker::Worker;
 
 /// How long a writer waits for evictions. Clients give up on a request that is silent for much longer.
 const EVICTED_WITHIN: Duration = Duration::from_secs(15);
@@ -109,8 +110,10 @@ impl DiskBudget {
     /// Keeps the ballast, and makes caches give way to whatever else fills the disk. Never returns if there is a disk.
     pub async fn watch(self: Arc<Self>) {
         let Some(runtime) = self.disk.as_ref().map(|disk| &disk.runtime) else { return };
-        loop {
+        let mut worker = Worker::every(runtime, "keeping room on the disk", WATCH_EVERY);
+        while worker.next_round().await {
             let this = self.clone();
+            // Only log this failure: a full disk is a problem already.
             if let Ok(Err(error)) =
                 runtime.blocking("write the ballast", move || this.restore_ballast()).await
             {
@@ -121,7 +124,7 @@ impl DiskBudget {
             if !has_room && self.queue.lock().await.bytes > 0 {
                 drop(self.evict_for(runtime, Priority::Push, 0, Goal::Write).await);
             }
-            runtime.clock.sleep(if has_room { WATCH_EVERY } else { RETRY_AFTER }).await;
+            worker.set_period(if has_room { WATCH_EVERY } else { RETRY_AFTER });
         }
     }
 

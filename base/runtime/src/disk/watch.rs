@@ -11,6 +11,7 @@ use super::{Disk, OpenMode, write_all_at};
 use crate::clock::timeout;
 use crate::problems::{Impact, ProblemKind};
 use crate::runtime::Runtime;
+use crate::worker::Worker;
 
 /// Work that outlasts this interval causes a probe.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -83,8 +84,8 @@ impl Runtime {
     /// Watches the disks of these directories for ever, and lists the problem while one hangs.
     pub async fn watch_disk(self, directories: Vec<PathBuf>) {
         let (reporter, directories) = (self.reporter(), Arc::new(directories));
-        loop {
-            self.clock.sleep(LOOK_EVERY).await;
+        let mut worker = Worker::every(&self, "watching the disk", LOOK_EVERY).first_after(LOOK_EVERY);
+        while worker.next_round().await {
             if !self.disk_watch.has_slow_work() {
                 continue;
             }

@@ -1,3 +1,5 @@
+//! Tests of workers, in simulated time.
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;

@@ -62,7 +62,7 @@ impl User {
             None => self.link_id.clone(),
         };
         Self {
-            // Keep the existing subject, because members that run earlier releases may not read the entry's id.
+            // Keep the existing subject, so that the stored account does not change.
             identity: Some(identity_of(person, self.ldap_subject().unwrap_or(&person.subject))),
             link_id,
             groups: person.groups.clone(),

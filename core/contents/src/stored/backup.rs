@@ -11,9 +11,8 @@ use dockless_meta::snapshot::line::Blob;
 use dockless_meta::{View, snapshot};
 use dockless_oci::Digest;
 use dockless_oci::digest::Algorithm;
-use dockless_runtime::disk::write_file_durable;
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{BoxFuture, Job, Runtime};
+use dockless_runtime::{BoxFuture, Job, Runtime, StateFile};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::stored::Stored;
@@ -155,7 +154,7 @@ fn create_id(runtime: &Runtime, data: &Path) -> io::Result<()> {
     let path = data.join(REGISTRY_ID_FILE);
     match runtime.disk.stat(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            write_file_durable(&*runtime.disk, &path, hex_id(&*runtime.entropy, 16).as_bytes(), false)
+            StateFile::text(path, 64).public().save(&*runtime.disk, &hex_id(&*runtime.entropy, 16))
         }
         found => found.map(drop),
     }
