@@ -191,7 +191,7 @@ impl Trials<'_> {
         if docker.driver == SNAPSHOTTER {
             let pulled =
                 self.engine.try_image(&self.node.probe(Audience::Everybody), Some(&self.node.address)).await;
-            return Some(self.snapshotter_finding(pulled).await);
+            return Some(self.snapshotter_finding(pulled));
         }
         // Other users often may not read the file.
         let text = self.machine.text(&daemon_json(self.machine)).unwrap_or_default().unwrap_or_default();
@@ -214,7 +214,7 @@ impl Trials<'_> {
         }
         let (image, address) = (self.node.probe(Audience::Everybody), &self.node.address);
         if containerd.serves_pods && containerd.config.snapshotter() == SNAPSHOTTER {
-            return Some(self.snapshotter_finding(containerd.try_image(&image, !address.https).await).await);
+            return Some(self.snapshotter_finding(containerd.try_image(&image, !address.https).await));
         }
         let platform = format!("linux/{}", dockless_oci::Platform::own_architecture());
         let hosts = containerd.hosts.display().to_string();
@@ -223,10 +223,10 @@ impl Trials<'_> {
         if containerd.config.is_of_containerd_2() {
             words.extend(["--hosts-dir", &hosts]);
         }
-        Some(self.snapshotter_finding(containerd.try_with_ctr(&words, &image).await).await)
+        Some(self.snapshotter_finding(containerd.try_with_ctr(&words, &image).await))
     }
 
-    async fn snapshotter_finding(&self, pulled: io::Result<()>) -> Finding {
+    fn snapshotter_finding(&self, pulled: io::Result<()>) -> Finding {
         let topic = self.topic("snapshotter");
         let Err(error) = pulled else { return topic.confirmed("pulls through the snapshotter") };
         let fix = if Cause::of(&error) == Cause::Certificate {
