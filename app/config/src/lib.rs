@@ -136,9 +136,9 @@ impl Settings {
             Some(path) => {
                 let unreadable = |source| ConfigError::Unreadable { path: path.to_owned(), source };
                 let bytes = disk::read_file_or_pipe(disk, path, file::FILE_BYTES_MAX).map_err(unreadable)?;
-                let text = String::from_utf8(bytes).map_err(|_| ConfigError::File {
+                let text = dockless_runtime::decode_text(&bytes).map_err(|error| ConfigError::File {
                     path: path.to_owned(),
-                    message: "not UTF-8 text".to_owned(),
+                    message: error.to_string(),
                 })?;
                 file::parse(path, &text)?
             }
