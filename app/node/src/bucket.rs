@@ -221,7 +221,7 @@ impl Upkeep {
         let every = snapshots.every;
         let mut worker = Worker::every(&self.runtime, "saving the metadata", every)
             .first_after(every.min(FIRST_SAVED_AFTER))
-            .retrying(Backoff::new(RETRY_AFTER, RETRY_AFTER))
+            .retrying(Backoff::new(every.min(RETRY_AFTER), every.min(RETRY_AFTER)))
             .reporting(&UNSAVED);
         if let Some(stopping) = stopping {
             worker = worker.until(stopping);
@@ -294,7 +294,8 @@ impl Upkeep {
 
     async fn leave(self) {
         let mut worker = Worker::every(&self.runtime, "leaving the shared bucket", PROBE_LOOK_EVERY)
-            .first_after(FOLLOW_EVERY);
+            .first_after(FOLLOW_EVERY)
+            .retrying(Backoff::new(2 * FOLLOW_EVERY, RETRY_AFTER));
         while let Some((bucket, _)) = self.next_round(&mut worker).await {
             worker.record(&match bucket.note_leaving().await {
                 Ok(()) => return,
@@ -307,7 +308,8 @@ impl Upkeep {
 
     async fn follow_membership(self) {
         let mut worker = Worker::every(&self.runtime, "taking over the shared bucket", FOLLOW_EVERY)
-            .first_after(FOLLOW_EVERY);
+            .first_after(FOLLOW_EVERY)
+            .retrying(Backoff::new(RETRY_AFTER, RETRY_AFTER));
         while let Some((bucket, _)) = self.next_round(&mut worker).await {
             let followed = bucket.follow_membership().await;
             worker.record(&followed);

@@ -15,7 +15,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 const EXPIRE_EVERY_MAX: Duration = Duration::from_secs(3600);
 
 /// A check may be an hour away, but its problem must end soon after the cause.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
+const RETRY: Backoff = Backoff::new(CHECK_EVERY, Duration::from_secs(60));
 
 /// The checks take at most one part in so many of the time.
 const CHECKING_SHARE: u32 = 20;

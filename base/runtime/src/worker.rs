@@ -31,7 +31,7 @@ use crate::problems::{ProblemKind, Reporter};
 use crate::runtime::Runtime;
 use crate::shutdown::Shutdown;
 
-/// The default back-off. It gives up none of the work, and costs little if a fault lasts.
+/// The default back-off, as far as the period is longer. It costs little if a fault lasts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(3_600));
 
 /// The problem of a worker that has no kind of its own.
@@ -53,7 +53,7 @@ pub struct Worker {
     pause: Option<Duration>,
     wake_ups: Option<parking_lot::Mutex<BoxStream<'static, ()>>>,
     delay_after_wake_up: Duration,
-    backoff: Backoff,
+    backoff: Option<Backoff>,
     /// The number of failed rounds since the last success.
     failures: u32,
     shutdown: Option<Shutdown>,
@@ -77,7 +77,7 @@ impl Worker {
             pause: None,
             wake_ups: None,
             delay_after_wake_up: Duration::ZERO,
-            backoff: BACKOFF,
+            backoff: None,
             failures: 0,
             shutdown: None,
             kind: None,
@@ -113,9 +113,9 @@ impl Worker {
         Self { delay_after_wake_up: delay, ..self }
     }
 
-    /// Replaces the default back-off. No delay is longer than the period.
+    /// Replaces the default back-off. Its delays may be longer than the period.
     pub fn retrying(self, backoff: Backoff) -> Self {
-        Self { backoff, ..self }
+        Self { backoff: Some(backoff), ..self }
     }
 
     /// Ends at the shutdown. A round that has begun is finished.
@@ -175,8 +175,11 @@ impl Worker {
     }
 
     fn record_failure(&mut self, error: &dyn Display) {
-        let delay = self.backoff.delay_with_jitter(self.failures, &*self.runtime.entropy);
-        self.pause = Some(self.period.map_or(delay, |period| period.min(delay)));
+        let delay = self.backoff.unwrap_or(BACKOFF).delay_with_jitter(self.failures, &*self.runtime.entropy);
+        self.pause = match (self.backoff, self.period) {
+            (None, Some(period)) => Some(delay.min(period)),
+            _ => Some(delay),
+        };
         self.failures = self.failures.saturating_add(1);
         match self.kind {
             Some(kind) => self.reporter.set(Some(kind.with(error))),

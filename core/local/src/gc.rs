@@ -148,10 +148,11 @@ pub(crate) async fn run(gc: Weak<GarbageCollector>, fetcher: Weak<dyn Fetch>) {
     // Delay the first run: pushes may continue after a restart, but this node has forgotten which content they rely on.
     let start_delay = grace.clamp(INTERVAL_MIN, INTERVAL_MAX);
     let mut offset_ms = clock_offset_ms(&local.runtime);
+    let interval = (grace / 24).clamp(INTERVAL_MIN, INTERVAL_MAX);
     let mut worker = local
-        .worker(COLLECTION_JOB, (grace / 24).clamp(INTERVAL_MIN, INTERVAL_MAX))
+        .worker(COLLECTION_JOB, interval)
         .first_after(start_delay)
-        .retrying(Backoff::new(INTERVAL_MAX, INTERVAL_MAX))
+        .retrying(Backoff::new(interval, interval))
         .reporting(&FAILED);
     drop(local);
     while worker.next_round().await {

@@ -126,10 +126,7 @@ impl ChangeLog {
                 let Some((log, bucket)) = log.upgrade().zip(bucket.upgrade()) else { return };
                 let waiting = std::mem::take(&mut log.queue.lock().waiting);
                 let result = log.save(&bucket, &snapshots, &mut writer).await;
-                // The period limits the back-off, which must be longer here.
-                worker.set_period(PAUSE_MAX);
                 worker.record(&result);
-                worker.set_period(GATHERED_FOR);
                 for waiter in waiting {
                     // The client may be gone.
                     let _ = waiter.send(result.is_ok());

@@ -96,6 +96,17 @@ fn an_own_kind_is_listed_at_once_and_ends_with_the_owner() {
 }
 
 #[test]
+fn an_own_back_off_may_be_longer_than_the_period() {
+    simulate(|runtime| async move {
+        let worker =
+            Worker::every(&runtime, "sweeping", SECOND).retrying(Backoff::new(SECOND * 60, SECOND * 60));
+        let work = Work::start(&runtime, worker);
+        work.fails.store(true, Ordering::Relaxed);
+        assert_eq!(work.rounds_after(80).await.len(), 2);
+    });
+}
+
+#[test]
 fn a_worker_on_demand_runs_for_each_change_and_ends_with_the_sender() {
     simulate(|runtime| async move {
         let (sender, changes) = watch::channel(0);

@@ -92,7 +92,7 @@ pub struct Filter {
 impl Filter {
     /// Whether an event is of a kind that is wanted.
     #[must_use]
-    pub fn wants_kind_of(&self, event: &AuditEvent) -> bool {
+    fn wants_kind_of(&self, event: &AuditEvent) -> bool {
         match &self.kind {
             Some(wanted) => kind::matches(wanted, &event.kind),
             None => {
