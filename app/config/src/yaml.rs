@@ -118,7 +118,10 @@ impl<'a> Documents<'a> {
     /// The next document; `None` after the last.
     pub fn read(&mut self) -> Result<Option<Node>, YamlError> {
         self.values = 0;
-        Ok(self.node(0)?.map(|(node, _)| node))
+        let Some((root, _)) = self.node(0)? else { return Ok(None) };
+        // The end of the document, or the error for text after the root.
+        self.event()?;
+        Ok(Some(root))
     }
 
     /// The next value; `None` at the end of a collection or of the text.
@@ -201,7 +204,7 @@ impl<'a> Documents<'a> {
         Ok(Value::Mapping(entries.into()))
     }
 
-    /// The next event that begins or ends a value, or ends the text.
+    /// The next event that begins or ends a value, or ends a document or the text.
     fn event(&mut self) -> Result<Event<'a>, YamlError> {
         for event in &mut self.parser {
             let (event, span) = event.map_err(|error| YamlError {
@@ -210,10 +213,7 @@ impl<'a> Documents<'a> {
                 cause: Cause::Syntax(error.info().to_owned()),
             })?;
             self.position = (span.start.line(), span.start.col() + 1);
-            if !matches!(
-                event,
-                Event::Nothing | Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd
-            ) {
+            if !matches!(event, Event::Nothing | Event::StreamStart | Event::DocumentStart(_)) {
                 return Ok(event);
             }
         }
@@ -259,6 +259,7 @@ mod tests {
             (format!("a: &a {}\nb: [{}]", "x".repeat(50_000), "*a, ".repeat(100)), "line 2"),
             (format!("a0: &a0 x\n{deep}"), "128 levels"),
             ("- ".repeat(10_000), "128 levels"),
+            ("[::]:5000".to_owned(), "line 1"),
             ("a: &a [*a]".to_owned(), "its own anchor"),
             ("image: {{ .Values.image }}".to_owned(), "render it first"),
             ("a: {<<: b}".to_owned(), "needs a mapping"),
