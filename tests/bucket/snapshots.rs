@@ -149,7 +149,9 @@ async fn a_member_without_a_key_leaves_out_the_secrets_of_the_others() {
     for hidden in ["hunter2", "$2", "key/token/", "key/scan/", "user/alice"] {
         assert!(!reveals(&bucket, hidden), "{hidden}");
     }
-    assert!(member.run(&["status"]).stdout.contains("storage.metadata_key_file"));
+    // A push can cause a snapshot before the regular round, which lists the problem.
+    let is_listed = async || member.run(&["status"]).stdout.contains("storage.metadata_key_file");
+    until("the missing key is no problem", is_listed).await;
 }
 
 #[tokio::test]

@@ -94,7 +94,8 @@ fn promises_of_content(machine: &Machine, knowledge: &mut ClientKnowledge) -> Re
     for (fact, value) in &found {
         machine.block_on(check_served(machine, fact, value, knowledge))?;
     }
-    check_files(machine, &view)
+    // Time has passed, in which a recovery from a full disk may have closed the first view.
+    check_files(machine, &machine.ledger.view().map_err(|error| format!("no view: {error}"))?)
 }
 
 /// Queries the ledger for all facts that any request mentioned, and for all tags.

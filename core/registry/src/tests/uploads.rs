@@ -291,11 +291,11 @@ fn an_error_does_not_prevent_removing_other_expired_uploads() {
     machine.simulation.run_for(Duration::from_secs(24 * 3600 - 1));
     let disk = machine.simulation.disk();
     disk.fail_with(disk.operations(), Fault::Eio);
-    machine.simulation.run_for(Duration::from_secs(600));
+    machine.simulation.run_for(Duration::from_secs(5));
     let known = |upload: &UploadStatus| {
         machine.run(machine.registry.uploads().upload(&anyone(), &name("a"), &upload.id)).is_ok()
     };
     assert_eq!(uploads.iter().filter(|upload| known(upload)).count(), 1);
-    machine.simulation.run_for(Duration::from_secs(600));
-    assert_eq!(uploads.iter().filter(|upload| known(upload)).count(), 0, "removed by the next run");
+    machine.simulation.run_for(Duration::from_secs(10));
+    assert_eq!(uploads.iter().filter(|upload| known(upload)).count(), 0, "removed by the retry");
 }
