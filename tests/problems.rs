@@ -215,3 +215,17 @@ async fn each_member_shows_the_problems_of_all() {
         until("a member is unknown", async || has("/problems", "Its problems are unknown").await).await;
     }
 }
+
+#[tokio::test]
+#[expect(clippy::disallowed_methods, reason = "the test changes the files of a real node")]
+async fn background_work_that_keeps_failing() {
+    let [node] = swarm_of(188, &[]).await;
+    // A directory with content cannot be replaced by the temporary file.
+    let obstacle = node.data().join("swarm/members.new");
+    std::fs::create_dir_all(obstacle.join("content")).unwrap();
+    let _other = dockless_testkit::machine::swarm::member(188, Some(node.port()), &[], &[]);
+    let views = node.process().problems();
+    views.show("worker", "warning", "saving the list of members: cannot write").await;
+    std::fs::remove_dir_all(obstacle).unwrap();
+    views.clear("worker").await;
+}
