@@ -196,7 +196,7 @@ async fn a_swarm_loses_no_acknowledged_object_when_a_member_is_killed() {
 }
 
 #[tokio::test]
-async fn a_cluster_member_without_a_majority_serves_its_objects_and_denies_none() {
+async fn a_cluster_member_without_a_majority_neither_serves_nor_denies_objects() {
     let [(node, client), (other, _)] = [(); 2].map(|()| with_objects(Machine::new(Kind::Cluster)));
     let created = on(&node.data(), &["cluster", "create"]).expect(0).stdout;
     client.put("/kept").send().await.expect(200);
@@ -205,7 +205,35 @@ async fn a_cluster_member_without_a_majority_serves_its_objects_and_denies_none(
     client.get("/kept/b").send().await.expect(404);
     drop(other);
     until("the object is denied", async || client.get("/kept/b").send().await.status == 503).await;
+    for target in ["/kept/a", "/kept?list-type=2", "/"] {
+        client.get(target).send().await.expect(503);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_cut_off_from_two_others_serves_no_object() {
+    let mut nodes = swarm_of(3, 44).await;
+    let (_node, client) = nodes.remove(0);
+    client.put("/kept").send().await.expect(200);
+    client.put("/kept/a").body(data("a")).send().await.expect(200);
+    drop(nodes);
+    until("the object is served", async || client.get("/kept/a").send().await.status == 503).await;
+    client.get("/kept?list-type=2").send().await.expect(503);
+    client.put("/kept/b").body(data("b")).send().await.expect(503);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_two_members_serves_objects_alone() {
+    let mut nodes = swarm_of(2, 45).await;
+    let (node, client) = nodes.remove(0);
+    client.put("/kept").send().await.expect(200);
+    client.put("/kept/a").body(data("a")).send().await.expect(200);
+    drop(nodes);
+    node.knows(0).await;
+    let tags = async || node.client().get("/v2/s3/kept/tags/list").send().await;
+    until("the list is confirmed", async || tags().await.header("warning").is_some()).await;
     assert!(has(&client, "a").await);
+    assert_eq!(list(&client, "kept").await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -16,6 +16,7 @@ mod mount;
 mod names;
 mod read_back;
 mod rename;
+mod unmarked;
 
 use std::sync::{Arc, LazyLock};
 

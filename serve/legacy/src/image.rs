@@ -33,13 +33,9 @@ pub(super) async fn find(
     platform: &Platform,
 ) -> Result<StoredImage, ApiError> {
     call.require(repository, Action::Pull)?;
-    let registry = call.registry;
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
-            registry.resolver().refresh(&context.repository, reference).await?;
-            if let Reference::Tag(tag) = reference {
-                registry.contents().refuse_superseded(&context.repository, tag).await?;
-            }
+            call.gate().confirm_image(&context, reference).await?;
             let manifest = call.gate().manifest(&context, reference, call.client()).await?.0;
             Ok((manifest, context))
         })

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dockless_common::lists::warn_if_stale;
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{Action, Caller, Freshness, ListOf};
+use dockless_registry::{Action, Caller, ListOf};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use s3s::dto::{
     Bucket, CommonPrefix, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput,
@@ -181,20 +180,18 @@ impl Buckets {
         let most = most.ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be at least 1"))?;
         let listed = self.store.registry.contents().check(ListOf::Repositories, self.buckets(&caller)).await;
         let (buckets, freshness) = listed.complete().map_err(of_registry)?;
+        self.store.registry.gate(&caller).confirm_list(freshness).map_err(of_registry)?;
         let mut buckets = buckets?;
         buckets.retain(|(name, _)| name.starts_with(prefix) && *name > after);
         let more = buckets.len() > most;
         buckets.truncate(most);
         let last = buckets.last().filter(|_| more).map(|(name, _)| to_token(name));
-        Ok(list_response(
-            freshness,
-            ListBucketsOutput {
-                buckets: Some(buckets.into_iter().map(bucket).collect()),
-                owner: Some(owner(&caller)),
-                continuation_token: last,
-                prefix: input.prefix.clone(),
-            },
-        ))
+        Ok(S3Response::new(ListBucketsOutput {
+            buckets: Some(buckets.into_iter().map(bucket).collect()),
+            owner: Some(owner(&caller)),
+            continuation_token: last,
+            prefix: input.prefix.clone(),
+        }))
     }
 
     /// The buckets that a caller may read.
@@ -240,23 +237,20 @@ impl Buckets {
         let encoding = Encoding::new(input.encoding_type.as_ref())?;
         let next_marker = page.next.as_deref().map(|next| encoding.apply(next));
         let (contents, common_prefixes) = encoding.items(page.items, Some(&owner(&place.caller)))?;
-        Ok(list_response(
-            self.store.gather(&place).await?,
-            ListObjectsOutput {
-                name: Some(input.bucket.clone()),
-                // Not encoded, because clients do not decode it.
-                prefix: Some(query.prefix.to_owned()),
-                marker: Some(encoding.apply(query.after.unwrap_or_default())),
-                max_keys: input.max_keys.or(Some(ITEMS_MAX as i32)),
-                is_truncated: Some(next_marker.is_some()),
-                contents,
-                common_prefixes,
-                delimiter: query.delimiter.map(|delimiter| encoding.apply(delimiter)),
-                next_marker,
-                encoding_type: input.encoding_type.clone(),
-                request_charged: None,
-            },
-        ))
+        Ok(S3Response::new(ListObjectsOutput {
+            name: Some(input.bucket.clone()),
+            // Not encoded, because clients do not decode it.
+            prefix: Some(query.prefix.to_owned()),
+            marker: Some(encoding.apply(query.after.unwrap_or_default())),
+            max_keys: input.max_keys.or(Some(ITEMS_MAX as i32)),
+            is_truncated: Some(next_marker.is_some()),
+            contents,
+            common_prefixes,
+            delimiter: query.delimiter.map(|delimiter| encoding.apply(delimiter)),
+            next_marker,
+            encoding_type: input.encoding_type.clone(),
+            request_charged: None,
+        }))
     }
 
     pub(crate) async fn list_v2(
@@ -279,31 +273,22 @@ impl Buckets {
         let key_count = i32::try_from(page.items.len()).ok();
         let owner = input.fetch_owner.unwrap_or_default().then(|| owner(&place.caller));
         let (contents, common_prefixes) = encoding.items(page.items, owner.as_ref())?;
-        Ok(list_response(
-            self.store.gather(&place).await?,
-            ListObjectsV2Output {
-                name: Some(input.bucket.clone()),
-                prefix: Some(encoding.apply(query.prefix)),
-                max_keys: input.max_keys.or(Some(ITEMS_MAX as i32)),
-                key_count,
-                continuation_token: input.continuation_token.clone(),
-                is_truncated: Some(next.is_some()),
-                next_continuation_token: next,
-                contents,
-                common_prefixes,
-                delimiter: query.delimiter.map(|delimiter| encoding.apply(delimiter)),
-                encoding_type: input.encoding_type.clone(),
-                start_after: input.start_after.as_deref().map(|after| encoding.apply(after)),
-                request_charged: None,
-            },
-        ))
+        Ok(S3Response::new(ListObjectsV2Output {
+            name: Some(input.bucket.clone()),
+            prefix: Some(encoding.apply(query.prefix)),
+            max_keys: input.max_keys.or(Some(ITEMS_MAX as i32)),
+            key_count,
+            continuation_token: input.continuation_token.clone(),
+            is_truncated: Some(next.is_some()),
+            next_continuation_token: next,
+            contents,
+            common_prefixes,
+            delimiter: query.delimiter.map(|delimiter| encoding.apply(delimiter)),
+            encoding_type: input.encoding_type.clone(),
+            start_after: input.start_after.as_deref().map(|after| encoding.apply(after)),
+            request_charged: None,
+        }))
     }
-}
-
-fn list_response<T>(freshness: Freshness, list: T) -> S3Response<T> {
-    let mut response = S3Response::new(list);
-    warn_if_stale(&mut response.headers, freshness);
-    response
 }
 
 /// The owner that responses name. Permissions do not depend on it.

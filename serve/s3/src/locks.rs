@@ -128,7 +128,7 @@ impl ObjectLocks {
             clock.sleep(ASK_EVERY).await;
         }
         // The previous holder has changed the lists.
-        *place.gathered.lock().await = None;
+        *place.gathered.lock().await = false;
         let renew = async {
             loop {
                 clock.sleep(RENEW_EVERY).await;

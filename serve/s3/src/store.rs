@@ -8,7 +8,7 @@ use dockless_meta::TagCondition;
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    Access, Action, Caller, ClientInfo, Error, Freshness, Gate, PutRequest, Registry, RequestContext,
+    Access, Action, Caller, ClientInfo, Error, Gate, PutRequest, Registry, RequestContext,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
@@ -57,7 +57,7 @@ pub(crate) struct Place {
     /// Whether the bucket has lifecycle rules.
     pub(crate) has_rules: bool,
     /// Whether its lists have been updated from other nodes, which happens once for each request.
-    pub(crate) gathered: Arc<Mutex<Option<Freshness>>>,
+    pub(crate) gathered: Arc<Mutex<bool>>,
 }
 
 impl Place {
@@ -119,14 +119,15 @@ impl ObjectStore {
         Ok(Place { caller: caller.clone(), action, repository, versioning, has_rules, gathered })
     }
 
-    /// The bucket of a repository; `None` for one of images.
+    /// The bucket of a repository; `None` for one of images. Fails if this node cannot confirm it.
     pub(crate) async fn find_bucket(
         &self,
         repository: &RepositoryName,
         bucket: &str,
     ) -> S3Result<Option<Summary>> {
         let tag = name::tag(BUCKET, bucket, "");
-        let _ = self.registry.resolver().refresh(repository, &Reference::Tag(tag.clone())).await;
+        let gate = self.registry.owner_gate();
+        gate.confirm_record(repository, &Reference::Tag(tag.clone())).await.map_err(of_registry)?;
         let listed = self.view()?.objects(repository, BUCKET, bucket, b"", 1).map_err(of_ledger)?;
         if let Some(entry) = listed.first() {
             return Ok(Some(Summary::parse(&entry.summary)?));
@@ -166,8 +167,7 @@ impl ObjectStore {
         let reference = Reference::Tag(tag.clone());
         let mut before = None;
         loop {
-            // Another node of a swarm may have a newer one; if none answers, what is here counts.
-            let _ = self.registry.resolver().refresh(&context.repository, &reference).await;
+            gate.confirm_record(&context.repository, &reference).await.map_err(of_registry)?;
             let target =
                 self.registry.stored().latest_target(&context.repository, tag).map_err(of_registry)?;
             if target.is_none() || target == before {
@@ -211,7 +211,8 @@ impl ObjectStore {
         only_if: Option<TagCondition>,
     ) -> S3Result<()> {
         let tag = name::tag(class, &record.name, version);
-        let _ = self.registry.resolver().refresh(&place.repository, &Reference::Tag(tag.clone())).await;
+        let gate = place.gate(&self.registry);
+        gate.confirm_record(&place.repository, &Reference::Tag(tag.clone())).await.map_err(of_registry)?;
         let before = self.view()?.tag(&place.repository, &tag).map_err(of_ledger)?;
         let request = PutRequest {
             reference: Reference::Tag(tag),
@@ -220,7 +221,7 @@ impl ObjectStore {
             bytes: record.to_manifest(),
             if_match: only_if,
         };
-        place.gate(&self.registry).put_record(&place.context(), request).await.map_err(of_registry)?;
+        gate.put_record(&place.context(), request).await.map_err(of_registry)?;
         if let Some(before) = before {
             // If this fails, garbage collection removes it later.
             if let Err(error) = self.registry.deleter().delete_manifest(&place.repository, &before).await {

@@ -97,7 +97,7 @@ impl<'a> Gate<'a> {
         })
     }
 
-    fn currency_of(self, freshness: Freshness) -> Currency {
+    pub(super) fn currency_of(self, freshness: Freshness) -> Currency {
         match freshness {
             Freshness::Current => Currency::Current,
             Freshness::Stale => Currency::Unconfirmed(Doubt::Upstream),

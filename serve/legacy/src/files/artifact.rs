@@ -49,7 +49,7 @@ fn reference(kind: Kind) -> Reference {
 
 /// Reads the list of files. Without any, it is empty.
 pub(super) async fn read(call: &Call<'_>, context: &RequestContext, kind: Kind) -> Result<Files, ApiError> {
-    read_through(call, call.gate(), context, kind).await
+    read_through(call.gate(), context, kind).await
 }
 
 /// The list and its signature, as they are stored.
@@ -66,14 +66,9 @@ pub(super) async fn signed_list(
     list.zip(signature).ok_or_else(unknown)
 }
 
-async fn read_through(
-    call: &Call<'_>,
-    gate: Gate<'_>,
-    context: &RequestContext,
-    kind: Kind,
-) -> Result<Files, ApiError> {
+async fn read_through(gate: Gate<'_>, context: &RequestContext, kind: Kind) -> Result<Files, ApiError> {
     let reference = reference(kind);
-    call.registry.resolver().refresh(&context.repository, &reference).await?;
+    gate.confirm_record(&context.repository, &reference).await?;
     let manifest = match gate.manifest(context, &reference, ClientInfo::default()).await {
         Ok((manifest, _)) => manifest,
         Err(Error::ManifestUnknown | Error::NameUnknown) => return Ok(Files::default()),
@@ -107,7 +102,7 @@ pub(super) async fn change(
     let context = call.context(repository);
     for _ in 0..TRIES_MAX {
         let Files { digest, mut layers, mut meta } =
-            read_through(call, call.gate().with_permission(Action::Push), &context, kind).await?;
+            read_through(call.gate().with_permission(Action::Push), &context, kind).await?;
         let now = now(call);
         let existed = match &new {
             Some(new) => {

@@ -79,7 +79,8 @@ pub(super) async fn tagged(
     }
     let tags = registry.contents().shown_tags(&call.caller, &context.repository, tags)?;
     let mut found = Vec::new();
-    let (view, _) = registry.contents().repository(&context.repository).await?.complete()?;
+    let (view, freshness) = registry.contents().repository(&context.repository).await?.complete()?;
+    call.gate().confirm_list(freshness)?;
     let known = tags.iter().map(|tag| view.tag(tag)).collect::<Result<Vec<_>, _>>()?;
     drop(view);
     for (tag, known) in tags.into_iter().zip(known) {

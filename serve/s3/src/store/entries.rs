@@ -1,7 +1,6 @@
 //! Lists the records of a bucket.
 
 use dockless_meta::ObjectEntry;
-use dockless_registry::Freshness;
 use s3s::S3Result;
 
 use crate::error::{of_ledger, of_registry};
@@ -42,12 +41,14 @@ impl ObjectStore {
     }
 
     /// Other nodes of a swarm may have changed the bucket. They are asked once for each request.
-    pub(crate) async fn gather(&self, place: &Place) -> S3Result<Freshness> {
-        let mut gathered = place.gathered.lock().await;
-        if let Some(freshness) = *gathered {
-            return Ok(freshness);
+    pub(crate) async fn gather(&self, place: &Place) -> S3Result<()> {
+        let mut is_gathered = place.gathered.lock().await;
+        if !*is_gathered {
+            let freshness =
+                self.registry.contents().gather_objects(&place.repository).await.map_err(of_registry)?;
+            place.gate(&self.registry).confirm_list(freshness).map_err(of_registry)?;
+            *is_gathered = true;
         }
-        Ok(*gathered
-            .insert(self.registry.contents().gather_objects(&place.repository).await.map_err(of_registry)?))
+        Ok(())
     }
 }
