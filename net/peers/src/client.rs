@@ -13,17 +13,15 @@ use dockless_meta::NodeId;
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Runtime, timeout};
 use dockless_transport::{Discovery, PeerStream};
-use http::{Method, Request, Response, StatusCode, Uri, header};
+use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use parking_lot::Mutex;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-/// The path, below `/peer/v1/`, of the request in which a guest shows its permit to read a blob.
-pub const PERMIT_PATH: &str = "permit";
+use crate::calls::{Outgoing, PREFIX, Reply, Streamed, Untyped};
 
 /// The maximum number of idle connections to a member: as many as a pull uses at the same time.
 const IDLE_MAX: usize = 8;
@@ -45,7 +43,8 @@ const ERROR_BYTES_MAX: usize = 16 << 10;
 /// The headers and the whole body of a response; `None` if the member does not have the content.
 type Answer = Result<Option<(Response<()>, Bytes)>, PeerError>;
 
-type Outgoing = Request<Full<Bytes>>;
+/// A member's response to a call; `None` if the member does not have the content.
+type Replied<R> = Result<Option<Reply<R>>, PeerError>;
 
 /// Why a request to a member failed.
 #[derive(Debug, thiserror::Error)]
@@ -110,35 +109,49 @@ impl MemberClient {
 
     /// Prepares a request for sending. Every request passes here, so that a guest never sends repository names or tags
     /// to other guests, and never asks them for any.
-    async fn outgoing(&self, mut request: Request<Full<Bytes>>) -> Result<Outgoing, PeerError> {
+    async fn outgoing(&self, request: &Untyped) -> Result<Request<Full<Bytes>>, PeerError> {
         if !self.confirmed().await {
             return Err(PeerError::NotConnected);
         }
-        if self.is_guest {
-            *request.uri_mut() = target_for_guest(request.uri()).ok_or(PeerError::NotForGuests)?;
+        let declaration = request.call.declaration();
+        if self.is_guest && !declaration.is_for_guests {
+            return Err(PeerError::NotForGuests);
         }
-        self.count(&request);
-        Ok(request)
+        let path = request.target.split_once('?').map_or(&*request.target, |(path, _)| path);
+        self.count(path);
+        // A guest drops the query, which may name a repository.
+        let target = if self.is_guest { path } else { &request.target };
+        let mut outgoing = Request::new(Full::new(request.body.clone()));
+        *outgoing.method_mut() = declaration.method.clone();
+        *outgoing.uri_mut() = target.parse().unwrap_or_default();
+        outgoing.headers_mut().insert(header::HOST, header::HeaderValue::from_static("member"));
+        outgoing.headers_mut().extend(dockless_http::range_from(request.offset));
+        Ok(outgoing)
     }
 
-    fn count(&self, request: &Request<Full<Bytes>>) {
-        let path = request.uri().path();
-        let kind = path.strip_prefix("/peer/v1").unwrap_or(path).split('/').nth(1).unwrap_or_default();
+    fn count(&self, path: &str) {
+        let kind = path
+            .strip_prefix(PREFIX)
+            .unwrap_or(path)
+            .trim_start_matches('/')
+            .split('/')
+            .next()
+            .unwrap_or_default();
         self.sent.get_or_create(&[("kind", kind.to_owned())]).inc();
     }
 
-    /// Sends a request. The headers of the answer must arrive within `limit`.
+    /// Sends a request, and returns the response as soon as its headers have arrived.
     pub async fn send(
         &self,
         node: &NodeId,
-        request: Outgoing,
-        limit: Duration,
+        request: Outgoing<Streamed>,
     ) -> Result<Response<Incoming>, PeerError> {
-        let sent = timeout(&*self.runtime.clock, limit, self.send_on_any(node, request));
+        let limit = request.untyped.limit;
+        let sent = timeout(&*self.runtime.clock, limit, self.send_on_any(node, &request.untyped));
         sent.await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
 
-    async fn send_on_any(&self, node: &NodeId, request: Outgoing) -> Result<Response<Incoming>, PeerError> {
+    async fn send_on_any(&self, node: &NodeId, request: &Untyped) -> Result<Response<Incoming>, PeerError> {
         let request = self.outgoing(request).await?;
         self.discovery.touch(node);
         if self.discovery.is_refused(node) {
@@ -163,7 +176,12 @@ impl MemberClient {
     }
 
     /// Like [`MemberClient::ask`], over a given connection, which is not reused.
-    pub async fn ask_over(&self, stream: PeerStream, request: Outgoing, limit: Duration) -> Answer {
+    pub async fn ask_over<R>(&self, stream: PeerStream, request: Outgoing<R>) -> Replied<R> {
+        Ok(self.exchange_over(stream, &request.untyped).await?.map(Reply::new))
+    }
+
+    async fn exchange_over(&self, stream: PeerStream, request: &Untyped) -> Answer {
+        let limit = request.limit;
         let exchange = async {
             let request = self.outgoing(request).await?;
             let mut sender = dockless_http::handshake(&self.runtime, stream).await?;
@@ -173,11 +191,16 @@ impl MemberClient {
     }
 
     /// Like [`MemberClient::ask`], over the libp2p connection. This saves a new connection for rare, small requests.
-    pub async fn ask_over_libp2p(&self, node: &NodeId, request: Outgoing, limit: Duration) -> Answer {
+    pub async fn ask_over_libp2p<R>(&self, node: &NodeId, request: Outgoing<R>) -> Replied<R> {
+        Ok(self.exchange_over_libp2p(node, &request.untyped).await?.map(Reply::new))
+    }
+
+    async fn exchange_over_libp2p(&self, node: &NodeId, request: &Untyped) -> Answer {
+        let limit = request.limit;
         let exchange = async {
             let stream = self.discovery.open_stream(node).await;
             let stream = stream.map_err(PeerError::Connect)?;
-            self.ask_over(stream, request, limit).await
+            self.exchange_over(stream, request).await
         };
         timeout(&*self.runtime.clock, limit, exchange).await.unwrap_or(Err(PeerError::Timeout(limit)))
     }
@@ -225,26 +248,28 @@ impl MemberClient {
         });
     }
 
-    /// Sends a `GET`, and reads the whole response.
-    pub async fn get(&self, node: &NodeId, path: &str, limit: Duration) -> Answer {
-        self.ask(node, request(Method::GET, path, Bytes::new()), limit).await
+    /// Sends a request, and reads the whole response.
+    pub async fn ask<R>(&self, node: &NodeId, request: Outgoing<R>) -> Replied<R> {
+        Ok(self.exchange(node, &request.untyped).await?.map(Reply::new))
     }
 
-    /// Like [`MemberClient::get`], for any request.
-    pub async fn ask(&self, node: &NodeId, request: Outgoing, limit: Duration) -> Answer {
-        let exchange = async {
-            let response = self.send_on_any(node, request).await?;
-            read(response).await
-        };
-        timeout(&*self.runtime.clock, limit, exchange).await.unwrap_or(Err(PeerError::Timeout(limit)))
+    /// Like [`MemberClient::ask`], and parses the response.
+    pub async fn json<R: DeserializeOwned>(
+        &self,
+        node: &NodeId,
+        request: Outgoing<R>,
+    ) -> Result<Option<R>, PeerError> {
+        let Some((_, body)) = self.exchange(node, &request.untyped).await? else { return Ok(None) };
+        Ok(Some(serde_json::from_slice(&body)?))
     }
 
-    /// Like [`MemberClient::ask`], for work that the member does for this node. The status 503 only says that the work
-    /// failed, so the error carries the member's message instead.
-    pub async fn delegate(&self, node: &NodeId, request: Outgoing, limit: Duration) -> Answer {
+    async fn exchange(&self, node: &NodeId, request: &Untyped) -> Answer {
+        let limit = request.limit;
         let exchange = async {
             let response = self.send_on_any(node, request).await?;
-            if response.status() != StatusCode::SERVICE_UNAVAILABLE {
+            if response.status() != StatusCode::SERVICE_UNAVAILABLE
+                || !request.call.declaration().is_delegated
+            {
                 return read(response).await;
             }
             let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
@@ -252,17 +277,6 @@ impl MemberClient {
             Err(message.map_or(PeerError::Status(StatusCode::SERVICE_UNAVAILABLE), PeerError::Reported))
         };
         timeout(&*self.runtime.clock, limit, exchange).await.unwrap_or(Err(PeerError::Timeout(limit)))
-    }
-
-    /// Requests JSON.
-    pub async fn json<T: DeserializeOwned>(
-        &self,
-        node: &NodeId,
-        path: &str,
-        limit: Duration,
-    ) -> Result<Option<T>, PeerError> {
-        let Some((_, body)) = self.get(node, path, limit).await? else { return Ok(None) };
-        Ok(Some(serde_json::from_slice(&body)?))
     }
 }
 
@@ -283,29 +297,4 @@ async fn read(response: Response<Incoming>) -> Answer {
 fn error_message(body: &[u8]) -> Option<String> {
     let body: serde_json::Value = serde_json::from_slice(body).ok()?;
     Some(body.pointer("/errors/0/message")?.as_str()?.replace(char::is_control, " "))
-}
-
-/// A `POST` request with JSON.
-pub fn post(path: &str, body: &impl Serialize) -> Outgoing {
-    request(Method::POST, path, serde_json::to_vec(body).unwrap_or_default().into())
-}
-
-/// A request to a member. Paths only have names, tags and digests, which need no escaping.
-pub fn request(method: Method, path: &str, body: Bytes) -> Outgoing {
-    let mut request = Request::new(Full::new(body));
-    *request.method_mut() = method;
-    *request.uri_mut() = path.parse().unwrap_or_default();
-    request.headers_mut().insert(header::HOST, header::HeaderValue::from_static("member"));
-    request
-}
-
-/// The target of a request as another guest may see it; `None` if guests do not send such a request.
-pub(crate) fn target_for_guest(target: &Uri) -> Option<Uri> {
-    let path = target.path().strip_prefix("/peer/v1/")?;
-    let is_allowed = path == PERMIT_PATH || path == "probe" || path.starts_with("blobs/");
-    if !is_allowed {
-        return None;
-    }
-    // Drop the query, which may name a repository.
-    target.path().parse().ok()
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dockless_oci::error_code::ErrorBody;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
 use http::{Method, StatusCode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// A request of another member, or of the owner of this node.
 #[derive(Clone, Debug)]
@@ -36,6 +36,11 @@ impl Response {
         }
     }
 
+    /// The response to a call of which only the status matters.
+    pub fn done() -> Self {
+        Self::json(&true)
+    }
+
     /// An error with a message.
     pub fn refusal(status: StatusCode, message: &str) -> Self {
         Self::Json(status, ErrorBody::one(ErrorCode::Denied, message).to_json())
@@ -51,6 +56,20 @@ impl Request {
     /// A parameter of the query.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    /// The value of the placeholder in a path such as `blobs/{digest}`.
+    pub fn path_argument(&self) -> &str {
+        self.path.split_once('/').map_or("", |(_, argument)| argument)
+    }
+
+    /// The field `repository` of the body, if it is valid.
+    pub fn repository_in_body(&self) -> Option<RepositoryName> {
+        #[derive(Deserialize)]
+        struct Body {
+            repository: RepositoryName,
+        }
+        serde_json::from_slice::<Body>(&self.body).ok().map(|body| body.repository)
     }
 
     /// The parameter `repository`, if it is valid.

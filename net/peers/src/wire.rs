@@ -5,6 +5,8 @@
 //! *claim* that says what it has. A member is *lost* if it is unreachable without having left. A large repository is
 //! *spread*: its blobs are divided into parts that different members store.
 
+pub mod accounts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -13,6 +15,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::spread::Parts;
 use dockless_overlay::{Claim, Position};
 use dockless_registry::Attestation;
+use dockless_registry::jobs::Offers;
 use dockless_transport::{Contact, Member, position_of};
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +36,7 @@ pub fn position(repository: &RepositoryName) -> Position {
     position_of(&key_of(repository))
 }
 
-/// The response to `GET /peer/v1/changes`.
+/// The response to `calls::ListChanges`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Changes {
     /// The clock of the responding node, in milliseconds since 1970.
@@ -130,7 +133,7 @@ impl Hint {
     }
 }
 
-/// A claim that one directory hands over to another. The body of `POST /peer/v1/directory` is a list of these.
+/// A claim that one directory hands over to another. The body of `calls::HandOverClaims` is a list of these.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct HandedClaim {
     pub(crate) repository: RepositoryName,
@@ -208,7 +211,7 @@ impl Change {
     }
 }
 
-/// The response to `GET /peer/v1/repositories` and `GET /peer/v1/manifests`.
+/// The response to `calls::ListRepositories` and `calls::ListManifests`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Names {
     pub names: Vec<String>,
@@ -230,7 +233,7 @@ pub struct Surroundings {
     pub(crate) lost: Vec<(String, u64)>,
 }
 
-/// The body of `POST /peer/v1/replicas`: the receiver merges the changes, then stores the manifests with their blobs.
+/// The body of `calls::OfferReplica`: the receiver merges the changes, then stores the manifests with their blobs.
 /// It responds with a [`Receipt`], or with 202 while it is copying; the sender then repeats the request.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Offer {
@@ -248,7 +251,7 @@ pub struct Offer {
     pub parts: Option<Parts>,
 }
 
-/// A manifest that the sender serves at `GET /peer/v1/manifest`.
+/// A manifest that the sender serves at `calls::ReadManifest`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OfferedManifest {
     pub digest: Digest,
@@ -270,7 +273,7 @@ pub struct Receipt {
     pub is_spread: bool,
 }
 
-/// The body of `POST /peer/v1/summary`. The names of the repository are divided into buckets. The response lists the
+/// The body of `calls::CompareReplica`. The names of the repository are divided into buckets. The response lists the
 /// buckets that are equal on the receiver, or has status 202.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Summary {
@@ -282,7 +285,7 @@ pub struct Summary {
     pub parts: Option<Parts>,
 }
 
-/// The body of `POST /peer/v1/heartbeat`.
+/// The body of `calls::SendHeartbeat`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// Identifies the sender's process.
@@ -328,7 +331,7 @@ pub struct Absentee {
     pub(crate) member_ms: u64,
 }
 
-/// The body of `POST /peer/v1/fetch`: fetch a blob from the upstream registry that the repository mirrors.
+/// The body of `calls::FetchBlob`: fetch a blob from the upstream registry that the repository mirrors.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FetchRequest {
     pub repository: RepositoryName,
@@ -337,7 +340,7 @@ pub struct FetchRequest {
     pub digest: Digest,
 }
 
-/// The body of `POST /peer/v1/ticket`: asks for the last place in the chain, a line of nodes that pull from a
+/// The body of `calls::TakeTicket`: asks for the last place in the chain, a line of nodes that pull from a
 /// repository and pass its pieces on.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TicketRequest {
@@ -353,7 +356,7 @@ pub struct TicketAnswer {
     pub is_late: bool,
 }
 
-/// The body of `POST /peer/v1/rotate`: the secret of the swarm is replaced.
+/// The body of `calls::Rotate`: the secret of the swarm is replaced.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Rotation {
     /// The new token.
@@ -381,6 +384,144 @@ pub struct Gossip {
     /// What the sender knows about the new secret. `None` only before the origin sends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<crate::generation::Generation>,
+}
+
+/// The request with a permit.
+#[derive(Serialize, Deserialize)]
+pub struct PermitRequest {
+    /// The permit of the sender.
+    pub permit: String,
+}
+
+/// The response to a valid permit.
+#[derive(Serialize, Deserialize)]
+pub struct PermitResponse {
+    /// Whether the guest has the blob, or is receiving it.
+    pub has: bool,
+    /// The responding guest's permit for the blob, which it needs to get pieces of the blob from the requesting guest.
+    pub permit: Option<String>,
+}
+
+/// The image that a container engine has under a tag.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Build {
+    /// The id of the member whose engine has the image.
+    pub builder: String,
+    /// The image's digest in the engine.
+    pub image: Digest,
+    /// The creation time in the image's config, in milliseconds since 1970.
+    pub built_ms: u64,
+    /// When the builder first saw the image under the tag. Reproducible builds differ only in this time.
+    pub seen_ms: u64,
+    /// The digest under which the image is served, once the builder has compressed it.
+    pub manifest: Option<Digest>,
+}
+
+/// The response to `calls::ShowBuilds`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct BuildAnswer {
+    /// The build that the member's engines have now.
+    pub own: Option<Build>,
+    /// Set if an engine that offers the repository does not answer.
+    pub failure: Option<String>,
+    /// The build that the member served last, if it is still in the member's store.
+    pub stored: Option<Build>,
+}
+
+/// Asks which member sends a delta. The response is the id of the sender, or null if the holder sends the delta itself.
+#[derive(Deserialize, Serialize)]
+pub struct SenderRequest {
+    pub repository: RepositoryName,
+    pub digest: Digest,
+    pub base: Digest,
+}
+
+/// The body of `calls::ExchangeOffers`, and of its response.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Announcement {
+    pub offers: Offers,
+}
+
+/// The body of `calls::Vote`.
+#[derive(Serialize, Deserialize)]
+pub struct VoteRequest {
+    pub tag: Tag,
+    pub image: Digest,
+    pub attempt: u64,
+}
+
+/// The response to a [`VoteRequest`].
+#[derive(Serialize, Deserialize)]
+pub struct VoteResponse {
+    /// The member whose attempt has the vote instead; `None` if the vote is granted.
+    pub taken_by: Option<String>,
+    /// The latest change of the tag.
+    pub change: Option<Change>,
+    /// The quorums as the voter sees them, each as the voters and the number of needed votes.
+    pub quorums: Vec<(Vec<Hint>, usize)>,
+}
+
+/// The end of an attempt: the body of `calls::EndAttempt`, and the response to its `GET`. That response is `null`
+/// while the attempt is open.
+#[derive(Serialize, Deserialize)]
+pub struct Ended {
+    pub tag: Tag,
+    pub attempt: u64,
+    /// The latest change of the tag afterwards.
+    pub change: Option<Change>,
+}
+
+/// The body of `calls::Withdraw`.
+#[derive(Deserialize, Serialize)]
+pub struct Withdrawal {
+    pub repository: RepositoryName,
+    /// The names of the announcement, in its order.
+    pub names: Vec<String>,
+}
+
+impl Withdrawal {
+    pub fn names(&self) -> Vec<Reference> {
+        self.names.iter().filter_map(|name| Reference::parse(name).ok()).collect()
+    }
+}
+
+/// The response to `calls::ShowShare`.
+#[derive(Serialize, Deserialize)]
+pub struct ShareProgress {
+    /// The number of repositories that the responding member is still copying; `None` until it has planned them.
+    pub pending: Option<usize>,
+    /// One of these repositories, with its last error.
+    pub example: Option<String>,
+    /// The number of storage members that answer the responding member, including the one that asks.
+    pub members: usize,
+}
+
+/// The response to `calls::ListInventory`: a page of what a member has. Caches of upstream registries are left out.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inventory {
+    /// The repositories that the asking member may read.
+    pub repositories: Vec<RepositoryName>,
+    /// Those with pushes that no login has protected, if the asking member has logins and this one has none.
+    pub pushed_without_login: Vec<RepositoryName>,
+    /// The number of further repositories and volumes, whose names the asking member may not see.
+    pub withheld: usize,
+    /// The names of the volumes that it may read. Only on the first page.
+    pub volumes: Vec<String>,
+    /// The members that this one knows, also those that are away, with their labels. Only on the first page.
+    pub members: Vec<(Hint, String)>,
+    /// The value of `after` for the next page.
+    pub next: Option<String>,
+}
+
+/// The response to `calls::ListMembers`.
+#[derive(Serialize, Deserialize)]
+pub struct Roll {
+    /// The table of members.
+    pub members: Vec<Hint>,
+    /// The ids and names of the absent members that the table lacks.
+    pub absentees: Vec<(String, String)>,
 }
 
 #[cfg(test)]

@@ -10,11 +10,12 @@ mod records;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dockless_fetch::{EngineImage, ImageCompressor};
 use dockless_meta::NodeId;
 use dockless_oci::{Reference, RepositoryName, Tag};
+use dockless_peers::calls;
+use dockless_peers::wire::{Build, BuildAnswer};
 use dockless_peers::{Asked, GONE_AFTER, Locator, Peers, Request, Response, SILENT_AFTER, State, label};
 use dockless_registry::{Error, LatestBuild, RequestContext, Source, SourceKind};
 use dockless_runtime::BoxFuture;
@@ -22,12 +23,8 @@ use dockless_transport::Member;
 use futures_util::future::{join, join_all};
 use tokio::sync::oneshot;
 
-use self::choice::{Build, BuildAnswer, choose};
+use self::choice::choose;
 use self::records::Records;
-
-/// The time limit for a member that stays responsive. It is long because the member may have to export the image from
-/// its engine and compress the layers.
-const ANSWER_MAX: Duration = Duration::from_secs(3600);
 
 /// The maximum number of members to ask among those that have only pulled from the repository.
 const PULLERS_MAX: usize = 8;
@@ -166,11 +163,13 @@ impl Builds {
             if node == peers.discovery.id() {
                 return this.answer(&repository, &tag, wanted).await.ok();
             }
-            let content = if wanted == Wanted::Content { "&content=1" } else { "" };
-            let path = format!("/peer/v1/builds?repository={repository}&tag={tag}{content}");
+            let mut request = calls::ShowBuilds::request(&repository, &tag);
+            if wanted == Wanted::Content {
+                request = request.with("content", 1);
+            }
             let is_builder = wanted == Wanted::Content || peers.statuses.had_engines(&node);
             let patience = if is_builder { GONE_AFTER } else { SILENT_AFTER };
-            let asking = Box::pin(peers.client.json::<BuildAnswer>(&node, &path, ANSWER_MAX));
+            let asking = Box::pin(peers.client.json(&node, request));
             let Ok(Some(mut answer)) = peers.unless_silent(&node, Asked::Content, patience, asking).await
             else {
                 return None;
@@ -182,7 +181,7 @@ impl Builds {
         })
     }
 
-    /// Handles `GET /peer/v1/builds`.
+    /// Handles [`calls::ShowBuilds`].
     pub(crate) async fn on_request(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -190,7 +189,7 @@ impl Builds {
     ) -> Result<Response, Error> {
         let tag = request.get("tag").and_then(|tag| Tag::parse(tag).ok()).ok_or(Error::ManifestUnknown)?;
         let wanted = if request.get("content").is_some() { Wanted::Content } else { Wanted::Description };
-        Ok(Response::json(&Box::pin(self.answer(repository, &tag, wanted)).await?))
+        Ok(calls::ShowBuilds::respond(&Box::pin(self.answer(repository, &tag, wanted)).await?))
     }
 
     /// Describes the builds that this node has under a tag, in its engines and in its store.

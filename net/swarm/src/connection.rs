@@ -18,6 +18,7 @@ use bytes::Bytes;
 use dockless_accounts::SharedAccounts;
 use dockless_exchange::Pieces;
 use dockless_meta::{Member as Identity, NodeId};
+use dockless_peers::calls::HEARTBEAT_EVERY;
 use dockless_peers::{
     Absentees, Clocks, DanglingTags, Departures, ExpiringStream, Guest, ListGaps, Liveness, Locator,
     MemberClient, NodeStatuses, Peers, Received, Redials, Role, Sent, Settings, Sharing, Stamps, State,
@@ -35,7 +36,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use crate::builds::Builds;
 use crate::downloader::Downloader;
 use crate::error::SwarmError;
-use crate::heartbeats::{HEARTBEAT_EVERY, Heartbeats};
+use crate::heartbeats::Heartbeats;
 use crate::jobs::JobOffers;
 use crate::joining::Joining;
 use crate::majority::{Majority, OpenAttempts};

@@ -1,8 +1,8 @@
 //! Entry points for fuzzing: what users type, what members send, and the files of a member.
 
 use dockless_peers::wire::{
-    Change, Changes, FetchRequest, HandedClaim, Heartbeat, HeartbeatReply, Names, Offer, Receipt, Rotation,
-    Summary,
+    BuildAnswer, Change, Changes, Ended, FetchRequest, HandedClaim, Heartbeat, HeartbeatReply, Names, Offer,
+    Receipt, Roll, Rotation, Summary, VoteRequest, VoteResponse,
 };
 use dockless_peers::{FormerToken, parse_members};
 use serde::Serialize;
@@ -39,13 +39,13 @@ fn message(bytes: &[u8]) {
     round_trip::<HeartbeatReply>(bytes);
     round_trip::<Names>(bytes);
     round_trip::<FetchRequest>(bytes);
-    round_trip::<crate::builds::choice::BuildAnswer>(bytes);
+    round_trip::<BuildAnswer>(bytes);
     round_trip::<Vec<HandedClaim>>(bytes);
     round_trip::<Summary>(bytes);
-    round_trip::<crate::majority::VoteRequest>(bytes);
-    round_trip::<crate::majority::VoteResponse>(bytes);
-    round_trip::<crate::majority::Ended>(bytes);
-    round_trip::<crate::tombstones::Roll>(bytes);
+    round_trip::<VoteRequest>(bytes);
+    round_trip::<VoteResponse>(bytes);
+    round_trip::<Ended>(bytes);
+    round_trip::<Roll>(bytes);
     round_trip::<Rotation>(bytes);
     round_trip::<crate::rotation::Note>(bytes);
 }

@@ -7,23 +7,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_accounts::SharedAccounts;
 use dockless_meta::NodeId;
+use dockless_peers::calls::{self, HEARTBEAT_EVERY, Outgoing};
 use dockless_peers::wire::{Heartbeat, HeartbeatReply};
-use dockless_peers::{PeerError, Peers, post, request};
+use dockless_peers::{PeerError, Peers};
 use dockless_runtime::Lru;
 use dockless_runtime::UnixTime;
 use dockless_transport::Member;
 use futures_util::future::join_all;
-use http::{Method, Request};
-use http_body_util::Full;
 use parking_lot::Mutex;
-
-/// The interval between heartbeats, and their timeout.
-pub(crate) const HEARTBEAT_EVERY: Duration = Duration::from_secs(3);
 
 /// The number of witnesses: the members closest to a node's id, which get all its heartbeats. A clone has the same id,
 /// so it chooses the same witnesses.
@@ -92,9 +86,7 @@ impl Heartbeats {
     pub(crate) async fn announce_departure(&self) {
         let members = self.heartbeat_receivers();
         join_all(
-            members.iter().map(|member| {
-                self.peers.client.ask(&member.node, post("/peer/v1/leave", &()), HEARTBEAT_EVERY)
-            }),
+            members.iter().map(|member| self.peers.client.ask(&member.node, calls::Leave::request(&()))),
         )
         .await;
     }
@@ -105,8 +97,8 @@ impl Heartbeats {
         let departed = self.peers.departures.departed();
         let tell = |member: &Member| {
             let node = member.node;
-            let request = post("/peer/v1/departures", &departed);
-            async move { self.peers.client.ask(&node, request, HEARTBEAT_EVERY).await }
+            let request = calls::SendDepartures::request(&departed);
+            async move { self.peers.client.ask(&node, request).await }
         };
         // Members that do not answer learn of the departures from a heartbeat.
         join_all(members.iter().map(tell)).await;
@@ -171,10 +163,8 @@ impl Heartbeats {
         let mut replies = join_all(sending).await;
         // Also look for machines with this node's own key: if all machines are clones of one, there is no witness.
         for stream in self.peers.discovery.connect_to_own_key().await {
-            if let Ok(Some((_, body))) =
-                self.peers.client.ask_over(stream, self.request(0), HEARTBEAT_EVERY).await
-            {
-                replies.push(serde_json::from_slice(&body).ok());
+            if let Ok(Some(reply)) = self.peers.client.ask_over(stream, self.request(0)).await {
+                replies.push(reply.json().ok());
             }
         }
         for reply in replies.iter().flatten() {
@@ -203,13 +193,15 @@ impl Heartbeats {
         join_all(members.map(call)).await.into_iter().flatten().collect()
     }
 
-    fn request(&self, echo: u64) -> Request<Full<Bytes>> {
+    fn request(&self, echo: u64) -> Outgoing<HeartbeatReply> {
         let instance = self.peers.discovery.instance();
         let departed = self.peers.departures.checksum();
-        post(
-            "/peer/v1/heartbeat",
-            &Heartbeat { instance, echo, departed, rows: self.accounts.store.checksum() },
-        )
+        calls::SendHeartbeat::request(&Heartbeat {
+            instance,
+            echo,
+            departed,
+            rows: self.accounts.store.checksum(),
+        })
     }
 
     /// Sends one heartbeat. With `is_direct`, or to a silent member, the heartbeat uses a separate connection instead
@@ -220,9 +212,9 @@ impl Heartbeats {
         let heartbeat = self.request(self.echoes.get(&member.instance).unwrap_or(0));
         let was_silent = !self.peers.answers(member);
         let answer = if is_direct || was_silent {
-            client.ask(&node, heartbeat, HEARTBEAT_EVERY).await
+            client.ask(&node, heartbeat).await
         } else {
-            client.ask_over_libp2p(&node, heartbeat, HEARTBEAT_EVERY).await
+            client.ask_over_libp2p(&node, heartbeat).await
         };
         if let Err(PeerError::Timeout(_) | PeerError::Connect(_)) = answer {
             statuses.note_silence(node);
@@ -232,8 +224,7 @@ impl Heartbeats {
             return None;
         }
         statuses.note_heard(&node);
-        let Ok(Some((_, body))) = answer else { return None };
-        let reply: HeartbeatReply = serde_json::from_slice(&body).ok()?;
+        let reply = answer.ok()??.json().ok()?;
         self.peers.heard(&node);
         self.echoes.insert(member.instance, reply.sequence);
         statuses.note(member, reply.status);
@@ -261,9 +252,9 @@ async fn renew_if_stale(peers: Arc<Peers>, node: NodeId, instance: u64) {
 /// Ends the libp2p connection to a member that answers only on new connections, as after a NAT has dropped the mapping.
 /// The pings of libp2p would take a minute to notice.
 async fn replace_if_dead(peers: Arc<Peers>, node: NodeId) {
-    let probe = || request(Method::HEAD, "/peer/v1/probe", Bytes::new());
-    if let Err(PeerError::Timeout(_)) = peers.client.ask_over_libp2p(&node, probe(), HEARTBEAT_EVERY).await
-        && peers.client.ask(&node, probe(), HEARTBEAT_EVERY / 3).await.is_ok()
+    let probe = |limit| calls::Probe::request().within(limit);
+    if let Err(PeerError::Timeout(_)) = peers.client.ask_over_libp2p(&node, probe(HEARTBEAT_EVERY)).await
+        && peers.client.ask(&node, probe(HEARTBEAT_EVERY / 3)).await.is_ok()
     {
         peers.discovery.disconnect(node).await;
     }

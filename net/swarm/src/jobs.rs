@@ -7,20 +7,18 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
-use dockless_peers::{Peers, Request, Response, post};
+use dockless_peers::calls;
+use dockless_peers::wire::Announcement;
+use dockless_peers::{Peers, Request, Response};
 use dockless_registry::jobs::{JobError, JobRequest, Offers, Rank, Topology, Worker, Workers};
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use http::StatusCode;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 /// How often the node checks whether a connected member lacks this node's current offers. Nothing is sent to members
 /// that have them.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-
-/// The timeout of an exchange of offers.
-const EXCHANGE_MAX: Duration = Duration::from_secs(3);
 
 /// The number of members with which offers are exchanged at the same time.
 const EXCHANGED_AT_ONCE: usize = 16;
@@ -30,13 +28,6 @@ const OFFERS_BYTES_MAX: usize = 256 << 10;
 
 /// How long a node needs after its start to connect to the members that it remembers.
 const MET_WITHIN: Duration = Duration::from_secs(3);
-
-/// The body of `POST /peer/v1/jobs`, and of its response.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-struct Announcement {
-    offers: Offers,
-}
 
 /// What is known of a member.
 #[derive(Default)]
@@ -119,12 +110,12 @@ impl JobOffers {
 
     async fn exchange(&self, member: &Member, own: &Announcement, version: u64) {
         let answer = if self.peers.sharing.trusts_names_of(member) {
-            self.peers.client.ask(&member.node, post("/peer/v1/jobs", own), EXCHANGE_MAX).await
+            self.peers.client.ask(&member.node, calls::ExchangeOffers::request(own)).await
         } else {
             Ok(None)
         };
         match &answer {
-            Ok(Some((_, body))) => self.note_offers(member.node, body),
+            Ok(Some(reply)) => self.note_offers(member.node, &reply.body),
             // Record no offers: one of the two nodes does not trust the other.
             Ok(None) => self.note_offers(member.node, b"{}"),
             Err(error) => {
@@ -139,7 +130,7 @@ impl JobOffers {
 
     fn note_offers(&self, node: NodeId, body: &[u8]) {
         let Announcement { offers } = if body.len() <= OFFERS_BYTES_MAX {
-            serde_json::from_slice(body).unwrap_or_default()
+            calls::ExchangeOffers::read(body).unwrap_or_default()
         } else {
             Announcement::default()
         };
@@ -149,42 +140,32 @@ impl JobOffers {
         known.was_asked = true;
     }
 
-    /// Handles `POST` to `/peer/v1/jobs`, `/peer/v1/job` and `/peer/v1/query`. `readable` is the repository that a job
-    /// is about, if the member may read it.
-    pub(crate) async fn answer(
+    /// Handles [`calls::ExchangeOffers`].
+    pub(crate) fn on_offers(&self, node: NodeId, body: &[u8]) -> Response {
+        self.note_offers(node, body);
+        calls::ExchangeOffers::respond(&self.announcement())
+    }
+
+    /// Handles [`calls::AskWorker`], which has a `repository`, and [`calls::QueryWorker`], which has none.
+    pub(crate) async fn on_request(
         &self,
-        member: Option<&Member>,
-        readable: Option<RepositoryName>,
+        node: &NodeId,
+        repository: Option<RepositoryName>,
         request: &Request,
     ) -> Response {
-        let Some(member) = member.filter(|member| member.has_description()) else {
-            return Response::refusal(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "this node does not know the member yet",
-            );
-        };
-        if !self.peers.sharing.trusts_names_of(member) {
-            return Response::unknown();
-        }
-        if request.path == "jobs" {
-            self.note_offers(member.node, &request.body);
-            return Response::json(&self.announcement());
-        }
-        let (Some(kind), Ok(body)) = (request.get("kind"), serde_json::from_slice(&request.body)) else {
+        let (Some(kind), Some(body)) = (request.get("kind"), calls::AskWorker::read(&request.body)) else {
             return Response::unknown();
         };
         let jobs = self.peers.registry.jobs();
-        let id = member.node.to_string();
-        let shares_state = self.peers.sharing.shares_accounts && member.shares_accounts;
-        let answer = match (request.path.as_str(), readable) {
-            ("job", Some(repository)) => {
+        let id = node.to_string();
+        let answer = match repository {
+            Some(repository) => {
                 jobs.answer(&id, JobRequest { kind: kind.to_owned(), repository, body }).await
             }
-            ("query", _) if shares_state => jobs.queries().answer(&id, kind, body).await,
-            _ => Err(JobError::Refused),
+            None => jobs.queries().answer(&id, kind, body).await,
         };
         match answer {
-            Ok(answer) => Response::json(&answer),
+            Ok(answer) => calls::AskWorker::respond(&answer),
             Err(JobError::Refused) => Response::unknown(),
             Err(error) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         }

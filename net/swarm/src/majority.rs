@@ -18,8 +18,9 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_peers::wire::{Change, Hint, position};
-use dockless_peers::{LOOKUP_ANSWER_MAX, PeerError, Peers, Request, Response, label, post};
+use dockless_peers::calls::{self, Call, VOTED_WITHIN};
+use dockless_peers::wire::{Change, Ended, Hint, VoteRequest, VoteResponse, position};
+use dockless_peers::{LOOKUP_ANSWER_MAX, PeerError, Peers, Request, Response, label};
 use dockless_registry::{Attempt, Error, NamesError, Vote};
 use dockless_runtime::{Backoff, Worker, timeout};
 use dockless_transport::Member;
@@ -28,13 +29,8 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use http::StatusCode;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use self::quorum::{Candidate, Quorum, quorums};
-
-/// How long an attempt waits for connected voters. The lookup before it may take 12 seconds, and clients give up after
-/// 30.
-const VOTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long an attempt goes on once a voter supports another image. Both attempts may have to end for one to succeed.
 const CONTESTED_WITHIN: Duration = Duration::from_secs(1);
@@ -42,9 +38,6 @@ const CONTESTED_WITHIN: Duration = Duration::from_secs(1);
 /// How long a push makes further attempts while voters support another image, or are still unknown.
 const RETRIED_FOR: Duration = Duration::from_secs(6);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-
-/// How long a voter waits for a member to say whether its attempt has ended.
-const ENDED_WITHIN: Duration = Duration::from_secs(2);
 
 /// How often a voter asks about the attempts whose end it has missed.
 const RELEASED_EVERY: Duration = Duration::from_secs(3600);
@@ -55,35 +48,6 @@ const ASKED_MAX: usize = 64;
 /// The ids of this node's attempts that may still set their tag. They outlast a reconnection to the swarm, as a push
 /// does, but not a restart.
 pub(crate) type OpenAttempts = Arc<Mutex<BTreeSet<u64>>>;
-
-/// The body of `POST /peer/v1/vote`.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct VoteRequest {
-    tag: Tag,
-    image: Digest,
-    attempt: u64,
-}
-
-/// The response to a [`VoteRequest`].
-#[derive(Serialize, Deserialize)]
-pub(crate) struct VoteResponse {
-    /// The member whose attempt has the vote instead; `None` if the vote is granted.
-    taken_by: Option<String>,
-    /// The latest change of the tag.
-    change: Option<Change>,
-    /// The quorums as the voter sees them, each as the voters and the number of needed votes.
-    quorums: Vec<(Vec<Hint>, usize)>,
-}
-
-/// The end of an attempt: the body of `POST /peer/v1/attempt`, and the response to its `GET`. That response is `null`
-/// while the attempt is open.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Ended {
-    tag: Tag,
-    attempt: u64,
-    /// The latest change of the tag afterwards.
-    change: Option<Change>,
-}
 
 /// Asks for votes, and votes.
 pub(crate) struct Majority {
@@ -275,40 +239,35 @@ impl Majority {
             return voted.map(Some).map_err(|error| PeerError::Reported(error.to_string()));
         }
         let is_lost = self.peers.discovery.member(&voter).is_some_and(|member| !member.is_reachable());
-        let limit = if is_lost { LOOKUP_ANSWER_MAX } else { VOTED_WITHIN };
-        let request = post(&format!("/peer/v1/vote?repository={repository}"), request);
-        let Some((_, body)) = self.peers.client.delegate(&voter, request, limit).await? else {
-            return Ok(None);
-        };
-        Ok(Some(serde_json::from_slice(&body)?))
+        let mut request = calls::Vote::request(repository, request);
+        if is_lost {
+            request = request.within(LOOKUP_ANSWER_MAX);
+        }
+        self.peers.client.json(&voter, request).await
     }
 
-    /// Handles `/peer/v1/vote` and `/peer/v1/attempt`. Only a member that has no say in the repository gets 404,
-    /// because that counts as consent.
+    /// Handles [`calls::Vote`], [`calls::EndAttempt`] and [`calls::ShowAttempt`]. It never responds with 404, because
+    /// that counts as consent.
     pub(crate) async fn answer(
         &self,
-        member: &Member,
+        node: &NodeId,
+        call: Call,
         repository: &RepositoryName,
         request: &Request,
     ) -> Response {
-        let sharing = &self.peers.sharing;
-        let is_question = request.method == http::Method::GET;
-        if !is_question && (!sharing.trusts_names_of(member) || sharing.excludes(member, repository)) {
-            return Response::unknown();
-        }
         let invalid =
             || Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid request about a vote");
-        let answered = if is_question {
+        let answered = if call == Call::ShowAttempt {
             let tag = request.get("tag").and_then(|tag| Tag::parse(tag).ok());
             let id = request.get("id").and_then(|id| id.parse().ok());
             let Some((tag, id)) = tag.zip(id) else { return invalid() };
-            self.end_of(repository, &tag, id).map(|ended| Response::json(&ended))
-        } else if request.path == "vote" {
-            let Ok(request) = serde_json::from_slice(&request.body) else { return invalid() };
-            self.vote(&member.node, repository, &request).await.map(|response| Response::json(&response))
+            self.end_of(repository, &tag, id).map(|ended| calls::ShowAttempt::respond(&ended))
+        } else if call == Call::Vote {
+            let Some(request) = calls::Vote::read(&request.body) else { return invalid() };
+            self.vote(node, repository, &request).await.map(|response| calls::Vote::respond(&response))
         } else {
-            let Ok(ended) = serde_json::from_slice(&request.body) else { return invalid() };
-            self.release(&member.node, repository, ended).await.map(|()| Response::json(&true))
+            let Some(ended) = calls::EndAttempt::read(&request.body) else { return invalid() };
+            self.release(node, repository, ended).await.map(|()| Response::done())
         };
         answered
             .unwrap_or_else(|error| Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()))
@@ -416,8 +375,7 @@ impl Majority {
         } else if peers.has_departed(&pusher) {
             without_change()
         } else {
-            let path = format!("/peer/v1/attempt?repository={repository}&tag={tag}&id={}", attempt.id);
-            match peers.client.json::<Option<Ended>>(&pusher, &path, ENDED_WITHIN).await {
+            match peers.client.json(&pusher, calls::ShowAttempt::request(repository, tag, attempt.id)).await {
                 Ok(Some(ended)) => ended,
                 // The member no longer shares the repository with this node.
                 Ok(None) => without_change(),
@@ -453,11 +411,10 @@ impl Majority {
         voters: BTreeSet<NodeId>,
     ) {
         let Ok(Some(ended)) = self.end_of(&repository, &tag, id) else { return };
-        let request = post(&format!("/peer/v1/attempt?repository={repository}"), &ended);
+        let request = calls::EndAttempt::request(&repository, &ended);
         let own = self.peers.discovery.id();
         let others = voters.iter().filter(|voter| **voter != own);
-        let telling =
-            Vec::from_iter(others.map(|voter| self.peers.client.ask(voter, request.clone(), VOTED_WITHIN)));
+        let telling = Vec::from_iter(others.map(|voter| self.peers.client.ask(voter, request.clone())));
         let _ = tokio::join!(self.release(&own, &repository, ended), join_all(telling));
     }
 }

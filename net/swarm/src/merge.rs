@@ -6,41 +6,25 @@
 pub(crate) mod effects;
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use dockless_accounts::{Exchange, require_logins};
 use dockless_meta::NodeId;
 use dockless_oci::Digest;
+use dockless_peers::calls::{self, Call};
+use dockless_peers::wire::accounts::Standpoint;
 use dockless_peers::{PeerError, Private, Request, Response, fingerprint, label};
 use dockless_registry::access::merge::{self, OwnState, TOKEN_KEY_ROWS, Table};
 use dockless_rest::nodes::{MergePlan, MergedMember};
 use futures_util::StreamExt as _;
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::connection::Connection;
 use crate::error::{MergeError, SwarmError};
 use crate::merge::effects::Forecast;
 
-/// The time limit for a member to describe its accounts.
-const DESCRIBED_WITHIN: Duration = Duration::from_secs(10);
-/// The time limit for a member to merge its accounts.
-const MERGED_WITHIN: Duration = Duration::from_secs(60);
-
 /// The number of members that are asked at the same time.
 const ASKED_AT_ONCE: usize = 16;
-
-/// The response to `POST /peer/v1/accounts/own`.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Standpoint {
-    /// The member shares the accounts already.
-    Shares,
-    /// Only its own operator can merge its accounts.
-    Refuses,
-    /// Any member may merge these accounts.
-    Offers(OwnState),
-}
 
 /// What the members have answered.
 #[derive(Default)]
@@ -124,8 +108,7 @@ impl Merges {
             } else {
                 let exchange = self.connection.accounts.exchange().ok_or(SwarmError::Alone)?;
                 exchange.peers.discovery.reach(node).await;
-                let done =
-                    exchange.ask::<bool>(node, "/peer/v1/accounts/merge", &expected, MERGED_WITHIN).await;
+                let done = exchange.ask(node, calls::MergeAccounts::request(&expected)).await;
                 member.problem = done.err().map(|error| error.to_string());
             }
         }
@@ -160,20 +143,22 @@ impl Merges {
         Ok(self.connection.accounts.acknowledge_rows(&keys).await?)
     }
 
-    /// Answers a member's request below `/peer/v1/accounts/`.
-    pub(crate) async fn answer_accounts(&self, node: &NodeId, path: &str, request: &Request) -> Response {
+    /// Handles the calls with the permission `Accounts`.
+    pub(crate) async fn answer_accounts(&self, node: &NodeId, call: Call, request: &Request) -> Response {
         let Some(exchange) = self.connection.accounts.exchange() else {
             return Response::unknown();
         };
         if self.connection.settings.is_agent {
             return Response::unknown();
         }
-        let answered = match path {
-            "notice" => return exchange.on_notice(node, &request.body).await,
-            "page" => return exchange.on_page_request(&request.body).await,
-            "own" => self.standpoint().map(|standpoint| Response::json(&standpoint)),
-            "merge" => self.merge_for(&exchange, node, &request.body).await,
-            "effects" => self.outlook_for(&exchange, &request.body).await,
+        let answered = match call {
+            Call::SendAccounts => return exchange.on_notice(node, &request.body).await,
+            Call::ListAccounts => return exchange.on_page_request(&request.body).await,
+            Call::ShowOwnAccounts => {
+                self.standpoint().map(|standpoint| calls::ShowOwnAccounts::respond(&standpoint))
+            }
+            Call::MergeAccounts => self.merge_for(&exchange, node, &request.body).await,
+            Call::ForecastMerge => self.outlook_for(&exchange, &request.body).await,
             _ => return Response::unknown(),
         };
         answered.unwrap_or_else(|error| {
@@ -198,14 +183,14 @@ impl Merges {
 
     /// Tells another member which effects a planned merge would have on this node.
     async fn outlook_for(&self, exchange: &Exchange, body: &[u8]) -> Result<Response, SwarmError> {
-        let (Standpoint::Shares | Standpoint::Offers(_), Ok(question)) =
-            (self.standpoint()?, serde_json::from_slice(body))
+        let (Standpoint::Shares | Standpoint::Offers(_), Some(question)) =
+            (self.standpoint()?, calls::ForecastMerge::read(body))
         else {
             return Ok(Response::refusal(StatusCode::FORBIDDEN, "only its own operator merges this node"));
         };
         Ok(Box::pin(self.outlook(exchange, question))
             .await
-            .map_or_else(Response::unknown, |outlook| Response::json(&outlook)))
+            .map_or_else(Response::unknown, |outlook| calls::ForecastMerge::respond(&outlook)))
     }
 
     /// Merges this node's accounts at the request of `node`, and sends the result to `node`.
@@ -215,7 +200,8 @@ impl Merges {
         node: &NodeId,
         body: &[u8],
     ) -> Result<Response, SwarmError> {
-        let (Standpoint::Offers(_), Ok(expected)) = (self.standpoint()?, serde_json::from_slice(body)) else {
+        let (Standpoint::Offers(_), Some(expected)) = (self.standpoint()?, calls::MergeAccounts::read(body))
+        else {
             return Ok(Response::refusal(StatusCode::FORBIDDEN, "only its own operator merges this node"));
         };
         let unreachable = |error: PeerError| MergeError::Unreachable(error.to_string());
@@ -224,7 +210,7 @@ impl Merges {
         // `node`.
         let _changing = self.connection.changing.lock().await;
         exchange.hand_to(node).await.map_err(unreachable)?;
-        Ok(Response::json(&true))
+        Ok(calls::MergeAccounts::respond(&true))
     }
 }
 
@@ -232,7 +218,7 @@ async fn survey(exchange: &Exchange) -> Survey {
     let mut asking = Vec::new();
     for member in exchange.peers.discovery.members() {
         asking.push(async move {
-            let answer = exchange.ask(&member.node, "/peer/v1/accounts/own", &(), DESCRIBED_WITHIN).await;
+            let answer = exchange.ask(&member.node, calls::ShowOwnAccounts::request(&())).await;
             (member, answer)
         });
     }

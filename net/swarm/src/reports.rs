@@ -11,6 +11,7 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::Digest;
 use dockless_peers::Peers;
+use dockless_peers::calls;
 use dockless_rest::nodes::NodeProgress;
 use dockless_runtime::{Lru, timeout};
 use parking_lot::Mutex;
@@ -67,10 +68,8 @@ impl Reports {
             let (running, request) = watch::channel(());
             let layers = Vec::from_iter(layers.iter().map(Digest::as_str)).join(",");
             self.peers.spawn("report on a rollout", async move {
-                let path = format!("/peer/v1/progress?layers={layers}");
-                if let Ok(Some(mut progress)) =
-                    this.peers.client.json::<NodeProgress>(&node, &path, REPORT_MAX).await
-                {
+                let request = calls::ShowProgress::request(&layers, REPORT_MAX);
+                if let Ok(Some(mut progress)) = this.peers.client.json(&node, request).await {
                     progress.transfers.truncate(LAYERS_MAX);
                     this.latest.insert(node, (this.peers.runtime.clock.monotonic(), progress));
                 }

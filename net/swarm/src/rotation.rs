@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dockless_meta::NodeId;
+use dockless_peers::calls;
 use dockless_peers::wire::{Gossip, Rotation};
-use dockless_peers::{Peers, State, fingerprint, label, post};
+use dockless_peers::{Peers, State, fingerprint, label};
 use dockless_transport::Member;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -23,9 +24,6 @@ use crate::Token;
 pub(crate) use self::late::LateExclusion;
 pub(crate) use self::watch::{News, Note, SecretWatch, note};
 pub(crate) use dockless_peers::Generation;
-/// The time limit for a member to take a new secret.
-const ROTATED_WITHIN: Duration = Duration::from_secs(10);
-
 /// How long a member waits before it follows a rotation, because its response to the sender still needs the old
 /// connection.
 pub(crate) const ROTATION_DELAY: Duration = Duration::from_millis(200);
@@ -99,9 +97,7 @@ pub(crate) async fn spread_rotation(
         generation: Some(generation.clone()),
     };
     let passed = Rotation { token, members: vouched.clone(), gossip };
-    let telling = known
-        .iter()
-        .map(|member| peers.client.ask(&member.node, post("/peer/v1/rotate", &passed), ROTATED_WITHIN));
+    let telling = known.iter().map(|member| peers.client.ask(&member.node, calls::Rotate::request(&passed)));
     for (member, answer) in known.iter().zip(join_all(telling).await) {
         // Only the origin of the rotation warns. On later hops, failures are normal: many members already have the new
         // secret and refuse the old one.

@@ -18,14 +18,14 @@ use std::time::Duration;
 use dockless_meta::{NameChange, NewStamp, NodeId, Restamp, View};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::table::MEMBERS_MAX;
-use dockless_peers::wire::{Change, Hint};
-use dockless_peers::{PeerError, Peers, Request, Response, label, post};
+use dockless_peers::calls::{self, Outgoing};
+use dockless_peers::wire::{Change, Hint, Roll};
+use dockless_peers::{PeerError, Peers, Request, Response, label};
 use dockless_registry::Error;
 use dockless_runtime::Worker;
 use dockless_transport::Member;
 use futures_util::future::join_all;
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
 
 /// How long a tombstone is kept at least. Until then it also reaches a node that has left, or a restored one.
 const KEPT_AT_LEAST: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -41,18 +41,6 @@ const PAGE: usize = 500;
 
 /// The number of members that are asked at the same time.
 const ASKED_AT_ONCE: usize = 16;
-
-/// The time limit of a request. No client waits for it.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
-
-/// The response to `GET /peer/v1/roll`.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Roll {
-    /// The table of members.
-    members: Vec<Hint>,
-    /// The ids and names of the absent members that the table lacks.
-    absentees: Vec<(String, String)>,
-}
 
 /// Why old tombstones stay for now.
 #[derive(Debug, thiserror::Error)]
@@ -226,18 +214,18 @@ async fn ask_for_roll(peers: &Peers, member: Member) -> Result<(Member, Roll), O
     let Some(described) = peers.discovery.reach(&member.node).await else {
         return Err(Obstacle::Absent(Box::new(member)));
     };
-    match peers.client.json(&member.node, "/peer/v1/roll", ANSWER_MAX).await {
+    match peers.client.json(&member.node, calls::ListMembers::request()).await {
         Ok(Some(roll)) => Ok((described, roll)),
         Ok(None) => Err(Obstacle::Outdated(label(&described))),
         Err(error) => Err(Obstacle::Unconfirmed(label(&described), error)),
     }
 }
 
-/// Handles `GET /peer/v1/roll`.
+/// Handles [`calls::ListMembers`].
 pub(crate) fn on_roll_request(peers: &Peers) -> Response {
     let absentees =
         peers.unlisted_absentees().into_iter().map(|member| (member.node.to_string(), member.name));
-    Response::json(&Roll {
+    calls::ListMembers::respond(&Roll {
         absentees: absentees.collect(),
         members: peers.discovery.select(|member| Some(Hint::of(member))),
     })
@@ -250,13 +238,16 @@ async fn remove_everywhere(
     repository: &RepositoryName,
     mut tombstones: Vec<NameChange>,
 ) -> Result<(), Obstacle> {
-    let path = format!("/peer/v1/tombstones?repository={repository}");
-    let unapplied = send_to_all(peers, members, &path, &tombstones).await?;
+    let request = |tombstones: &[NameChange]| {
+        let signed = tombstones.iter().map(|change| peers.signed(change.clone())).collect();
+        calls::SendTombstones::request(repository, &signed)
+    };
+    let unapplied = send_to_all(peers, members, request(&tombstones)).await?;
     tombstones.retain(|tombstone| !unapplied.contains(&tombstone.name.to_string()));
     if tombstones.is_empty() {
         return Ok(());
     }
-    send_to_all(peers, members, &format!("{path}&remove"), &tombstones).await?;
+    send_to_all(peers, members, request(&tombstones).flag("remove")).await?;
     Ok(remove_here(peers, &tombstones).await?)
 }
 
@@ -264,25 +255,17 @@ async fn remove_everywhere(
 async fn send_to_all(
     peers: &Peers,
     members: &[&Member],
-    path: &str,
-    tombstones: &[NameChange],
+    request: Outgoing<Vec<String>>,
 ) -> Result<BTreeSet<String>, Obstacle> {
     let mut unapplied = BTreeSet::new();
-    if members.is_empty() {
-        return Ok(unapplied);
-    }
-    let request = post(path, &Vec::from_iter(tombstones.iter().map(|change| peers.signed(change.clone()))));
     for members in members.chunks(ASKED_AT_ONCE) {
         let mut sending = Vec::new();
         for member in members {
-            sending.push(peers.client.delegate(&member.node, request.clone(), ANSWER_MAX));
+            sending.push(peers.client.json(&member.node, request.clone()));
         }
         for (member, answer) in members.iter().zip(join_all(sending).await) {
-            let unconfirmed = |error| Obstacle::Unconfirmed(label(member), error);
-            let (_, body) = answer.map_err(unconfirmed)?.ok_or_else(|| Obstacle::Outdated(label(member)))?;
-            let names: Vec<String> =
-                serde_json::from_slice(&body).map_err(|error| unconfirmed(error.into()))?;
-            unapplied.extend(names);
+            let names = answer.map_err(|error| Obstacle::Unconfirmed(label(member), error))?;
+            unapplied.extend(names.ok_or_else(|| Obstacle::Outdated(label(member)))?);
         }
     }
     Ok(unapplied)
@@ -309,18 +292,18 @@ async fn remove_here(peers: &Peers, tombstones: &[NameChange]) -> Result<(), Err
     peers.registry.restamp(removals).await
 }
 
-/// Handles `POST /peer/v1/tombstones`. `repository` is `None` if this node does not share it with the sender.
+/// Handles [`calls::SendTombstones`]. `repository` is `None` if this node does not share it with the sender.
 pub(crate) async fn on_tombstones(
     peers: &Peers,
     sender: &Member,
     repository: Option<&RepositoryName>,
     request: &Request,
 ) -> Response {
-    let Ok(changes) = serde_json::from_slice::<Vec<Change>>(&request.body) else {
+    let Some(changes) = calls::SendTombstones::read(&request.body) else {
         return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid list of deletions");
     };
     let Some(repository) = repository.filter(|name| !peers.registry.is_mirrored(name)) else {
-        return Response::json(&Vec::<String>::new());
+        return calls::SendTombstones::respond(&Vec::new());
     };
     let verified = changes.iter().cloned().filter_map(Change::verified);
     let tombstones =
@@ -336,7 +319,7 @@ pub(crate) async fn on_tombstones(
         Ok(Vec::new())
     };
     match handled {
-        Ok(unapplied) => Response::json(&unapplied),
+        Ok(unapplied) => calls::SendTombstones::respond(&unapplied),
         Err(error) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
     }
 }

@@ -1,6 +1,6 @@
 //! Lets a client continue a blob upload on another member than the one that holds it (see [`shared_uploads`]).
 //!
-//! A request to `/peer/v1/upload` finds the holder, and a separate connection then carries the bytes.
+//! [`calls::ShowUpload`] finds the holder, and a separate connection then carries the bytes.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_overlay::ASKED_MAX;
+use dockless_peers::calls;
 use dockless_peers::{Peers, Request, Response};
 use dockless_runtime::{Lru, async_trait, timeout};
 use dockless_store::shared_uploads::{self, ANSWER_MAX, Connection, HeldUpload, UploadHolder, UploadRequest};
@@ -42,8 +43,7 @@ impl UploadHolder for Holder {
 }
 
 async fn status_on(peers: &Peers, member: &Member, id: &UploadId) -> Option<(NodeId, UploadStatus)> {
-    let path = format!("/peer/v1/upload?id={id}");
-    let held: HeldUpload = peers.client.json(&member.node, &path, ANSWER_MAX).await.ok()??;
+    let held = peers.client.json(&member.node, calls::ShowUpload::request(id)).await.ok()??;
     let status = held.status(id)?;
     shares_uploads(peers, member, &status.repository).then_some((member.node, status))
 }
@@ -91,7 +91,7 @@ impl Uploads {
         shares_uploads(peers, &member, &status.repository).then_some(status)
     }
 
-    /// Handles `GET /peer/v1/upload`.
+    /// Handles [`calls::ShowUpload`].
     pub(crate) async fn on_status_request(
         &self,
         peers: &Peers,
@@ -99,7 +99,7 @@ impl Uploads {
         request: &Request,
     ) -> Response {
         let status = self.status_for(peers, node, request.get("id").and_then(|id| id.parse().ok())).await;
-        status.map_or_else(Response::unknown, |status| Response::json(&HeldUpload::from(status)))
+        status.map_or_else(Response::unknown, |status| calls::ShowUpload::respond(&HeldUpload::from(status)))
     }
 
     /// Answers a connection that begins with [`INTRODUCTION`].

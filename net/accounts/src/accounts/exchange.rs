@@ -9,29 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::{LedgerError, NodeId, RowKind};
-use dockless_peers::{PeerError, Peers, Response, post, request};
+use dockless_peers::calls::{self, ACCOUNTS_FETCHED_WITHIN, ACCOUNTS_STORED_WITHIN, Outgoing, Reply};
+use dockless_peers::wire::accounts::{Notice, Page, PageRequest, Receipt, Sources, id_prefix};
+use dockless_peers::{PeerError, Peers, Response};
 use dockless_registry::access::merge::{Table, VersionedRow};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::future::join_all;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::SharedAccounts;
-use super::provenance::{Provenance, Sources, id_prefix};
-
-const NOTICE_PATH: &str = "/peer/v1/accounts/notice";
-const PAGE_PATH: &str = "/peer/v1/accounts/page";
-
-/// The time limit for a member to store a change.
-const NOTICED_WITHIN: Duration = Duration::from_secs(2);
-
-/// The time limit for a page of records, and for the response to a notice that makes the receiver fetch the change.
-const PAGE_WITHIN: Duration = Duration::from_secs(20);
+use super::provenance::Provenance;
 
 /// How long a change waits for the members that `swarm.acknowledge` requires.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(10);
@@ -60,51 +51,6 @@ const PAGE_BYTES: usize = 1 << 20;
 /// The maximum number of discarded records that are named in the log.
 const LOGGED_MAX: usize = 100;
 
-/// The body of `POST /peer/v1/accounts/notice`. A notice without records only compares the checksums, unless
-/// `is_too_large` is set.
-#[derive(Default, Serialize, Deserialize)]
-struct Notice {
-    checksum: u64,
-    records: BTreeMap<String, VersionedRow>,
-    /// Whether the receiver must fetch the change from the sender.
-    is_too_large: bool,
-    /// The id prefixes of the members that need not be notified again.
-    told: Vec<u64>,
-    /// How long the receiver may wait for the members to which it passes the change on.
-    wait_ms: u64,
-    /// Where the records of the sender have come from.
-    sources: Sources,
-}
-
-/// The response to a [`Notice`], sent once the receiver has stored the records durably.
-#[derive(Serialize, Deserialize)]
-struct Receipt {
-    checksum: u64,
-    /// Whether the member has caught up itself.
-    is_current: bool,
-    /// Whether it knows of a revocation that it cannot store.
-    has_unstored: bool,
-}
-
-/// The body of `POST /peer/v1/accounts/page`: asks for the records in the buckets that differ.
-#[derive(Serialize, Deserialize)]
-struct PageRequest {
-    /// The sender's checksum of each bucket. An empty list asks for all records.
-    buckets: Vec<u64>,
-    /// The page begins after this key.
-    after: String,
-}
-
-/// The response to a [`PageRequest`].
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Page {
-    pub(crate) records: BTreeMap<String, VersionedRow>,
-    /// The `after` of the next page; `None` on the last page.
-    next: Option<String>,
-    pub(crate) is_current: bool,
-    sources: Sources,
-}
-
 /// Why the records of a member were not merged.
 #[derive(Debug, thiserror::Error)]
 pub enum ExchangeError {
@@ -131,7 +77,7 @@ impl Exchange {
     /// Sends changed records to all connected members that share the accounts. Returns the storage members (members
     /// that are not mere caches) that have stored the records.
     pub(crate) async fn announce(&self, keys: &BTreeSet<String>) -> BTreeSet<NodeId> {
-        self.spread(keys, Vec::new(), usize::MAX, NOTICED_WITHIN).await
+        self.spread(keys, Vec::new(), usize::MAX, ACCOUNTS_STORED_WITHIN).await
     }
 
     /// Announces a change until enough members have stored it: as many as must store a pushed image.
@@ -198,19 +144,15 @@ impl Exchange {
         targets.truncate(fanout);
         let now_told = targets.iter().map(|(node, _)| *node).chain([self.peers.discovery.id()]);
         let told = now_told.map(|node| id_prefix(&node)).chain(told).take(TOLD_MAX).collect();
-        let Some((body, limit)) = self.notice(keys, told, wait / 2).await else { return BTreeSet::new() };
+        let Some(request) = self.notice(keys, told, wait / 2).await else { return BTreeSet::new() };
         let silent = self.peers.statuses.silent();
         let mut waiting = Vec::new();
         for (node, is_cache) in targets {
             let peers = self.peers.clone();
-            let body = body.clone();
+            let request = request.clone();
             let (done, stored) = oneshot::channel();
             self.peers.spawn("notice of accounts", async move {
-                match peers
-                    .client
-                    .ask_over_libp2p(&node, request(Method::POST, NOTICE_PATH, body), limit)
-                    .await
-                {
+                match peers.client.ask_over_libp2p(&node, request).await {
                     Ok(Some(_)) => {
                         peers.statuses.note_heard(&node);
                         let _ = done.send((!is_cache).then_some(node));
@@ -228,13 +170,13 @@ impl Exchange {
         join_all(waiting).await.into_iter().filter_map(|stored| stored.ok().flatten()).collect()
     }
 
-    /// The body of a notice, and the time limit for its response.
+    /// A notice with the records, or one that makes the receiver fetch them.
     async fn notice(
         &self,
         keys: &BTreeSet<String>,
         told: Vec<u64>,
         wait: Duration,
-    ) -> Option<(Bytes, Duration)> {
+    ) -> Option<Outgoing<Receipt>> {
         let mut notice = Notice { told, wait_ms: wait.as_millis() as u64, ..Notice::default() };
         if keys.len() <= PAGE_RECORDS {
             let records = |table: &Table| -> BTreeMap<String, VersionedRow> {
@@ -242,13 +184,13 @@ impl Exchange {
             };
             notice.records = self.accounts.store.read(records).await?;
             notice.sources = self.accounts.store.sources().ok()?;
-            let body = serde_json::to_vec(&notice).ok()?;
-            if body.len() <= NOTICE_BYTES_MAX {
-                return Some((body.into(), NOTICED_WITHIN));
+            let request = calls::SendAccounts::request(&notice);
+            if request.size() <= NOTICE_BYTES_MAX {
+                return Some(request);
             }
         }
         let notice = Notice { records: BTreeMap::new(), is_too_large: true, ..notice };
-        Some((serde_json::to_vec(&notice).ok()?.into(), PAGE_WITHIN))
+        Some(calls::SendAccounts::request(&notice).within(ACCOUNTS_FETCHED_WITHIN))
     }
 
     /// Makes a member fetch from this node all records that the member lacks.
@@ -258,7 +200,7 @@ impl Exchange {
             told: vec![id_prefix(&self.peers.discovery.id())],
             ..Notice::default()
         };
-        self.ask::<Receipt>(node, NOTICE_PATH, &notice, PAGE_WITHIN).await.map(drop)
+        self.ask(node, calls::SendAccounts::request(&notice).within(ACCOUNTS_FETCHED_WITHIN)).await.map(drop)
     }
 
     /// Before this node leaves, makes a storage member fetch the records that only this node may have. Returns `false`
@@ -283,15 +225,15 @@ impl Exchange {
     pub async fn repair(&self, node: &NodeId) -> Result<(BTreeSet<String>, bool), ExchangeError> {
         let notice = Notice { checksum: self.accounts.store.checksum().unwrap_or(0), ..Notice::default() };
         let client = &self.peers.client;
-        let notice = post(NOTICE_PATH, &notice);
+        let notice = calls::SendAccounts::request(&notice);
         // During a catch-up the libp2p connection may be missing or dead, so allow a new connection. Otherwise use
         // libp2p, which saves a handshake.
         let answer = if self.accounts.freshness.pending().is_some() {
-            client.ask(node, notice, NOTICED_WITHIN).await
+            client.ask(node, notice).await
         } else {
-            client.ask_over_libp2p(node, notice, NOTICED_WITHIN).await
+            client.ask_over_libp2p(node, notice).await
         };
-        let receipt: Receipt = answer.and_then(parsed).map_err(ExchangeError::Unreachable)?;
+        let receipt = answer.and_then(parsed).map_err(ExchangeError::Unreachable)?;
         // `read` returns `None` if this node has changes that it could not store.
         let is_saved = self.accounts.store.read(|_| ()).await.is_some();
         let is_equal = Some(receipt.checksum) == self.accounts.store.checksum();
@@ -319,8 +261,10 @@ impl Exchange {
         let mut asked = PageRequest { buckets, after: String::new() };
         let mut changed = BTreeSet::new();
         loop {
-            let page: Page =
-                self.ask(node, PAGE_PATH, &asked, PAGE_WITHIN).await.map_err(ExchangeError::Interrupted)?;
+            let page = self
+                .ask(node, calls::ListAccounts::request(&asked))
+                .await
+                .map_err(ExchangeError::Interrupted)?;
             changed.append(&mut self.merge(node, page.records, page.sources, page.next.is_some()).await?);
             match page.next {
                 Some(next) if next > asked.after => asked.after = next,
@@ -332,7 +276,7 @@ impl Exchange {
     /// Fetches one page of a member's records, starting after the key `after`.
     pub(crate) async fn page_of(&self, node: &NodeId, after: &str) -> Result<Page, PeerError> {
         let asked = PageRequest { buckets: Vec::new(), after: after.to_owned() };
-        self.ask(node, PAGE_PATH, &asked, PAGE_WITHIN).await
+        self.ask(node, calls::ListAccounts::request(&asked)).await
     }
 
     /// All records of a member.
@@ -426,9 +370,9 @@ impl Exchange {
         })
     }
 
-    /// Handles `POST /peer/v1/accounts/notice`.
+    /// Handles [`calls::SendAccounts`].
     pub async fn on_notice(&self, node: &NodeId, body: &[u8]) -> Response {
-        let Ok(notice) = serde_json::from_slice::<Notice>(body) else { return invalid() };
+        let Some(notice) = calls::SendAccounts::read(body) else { return invalid() };
         let Some(checksum) = self.accounts.store.checksum() else { return Response::unknown() };
         let Notice { records, told, wait_ms, sources, .. } = notice;
         let merged = if notice.is_too_large {
@@ -443,7 +387,7 @@ impl Exchange {
             Ok(changed) if changed.is_empty() => {}
             Ok(changed) => {
                 self.accounts.wake.notify_one();
-                let wait = Duration::from_millis(wait_ms).min(NOTICED_WITHIN);
+                let wait = Duration::from_millis(wait_ms).min(ACCOUNTS_STORED_WITHIN);
                 // Ignore the timeout: forwarding continues in the background, so the remaining members get the change
                 // later.
                 let _ = timeout(&*self.peers.runtime.clock, wait, self.pass_on(changed, told, wait)).await;
@@ -452,12 +396,12 @@ impl Exchange {
         }
         let checksum = self.accounts.store.checksum().unwrap_or(checksum);
         let has_unstored = self.accounts.freshness.has_unstored();
-        Response::json(&Receipt { checksum, is_current: self.is_current(), has_unstored })
+        calls::SendAccounts::respond(&Receipt { checksum, is_current: self.is_current(), has_unstored })
     }
 
-    /// Handles `POST /peer/v1/accounts/page`.
+    /// Handles [`calls::ListAccounts`].
     pub async fn on_page_request(&self, body: &[u8]) -> Response {
-        let Ok(PageRequest { buckets, after }) = serde_json::from_slice(body) else { return invalid() };
+        let Some(PageRequest { buckets, after }) = calls::ListAccounts::read(body) else { return invalid() };
         let is_current = self.is_current();
         let page = self.accounts.store.read(|table| {
             let mut page = Page { is_current, ..Page::default() };
@@ -478,7 +422,7 @@ impl Exchange {
             return Response::unknown();
         }
         match (page, store.sources().ok()) {
-            (Some(page), Some(sources)) => Response::json(&Page { sources, ..page }),
+            (Some(page), Some(sources)) => calls::ListAccounts::respond(&Page { sources, ..page }),
             _ => Response::unknown(),
         }
     }
@@ -491,17 +435,14 @@ impl Exchange {
     pub async fn ask<T: DeserializeOwned>(
         &self,
         node: &NodeId,
-        path: &str,
-        body: &(impl Serialize + Sync),
-        limit: Duration,
+        request: Outgoing<T>,
     ) -> Result<T, PeerError> {
-        parsed(self.peers.client.ask(node, post(path, body), limit).await?)
+        parsed(self.peers.client.ask(node, request).await?)
     }
 }
 
-fn parsed<T: DeserializeOwned>(answer: Option<(http::Response<()>, Bytes)>) -> Result<T, PeerError> {
-    let (_, body) = answer.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?;
-    Ok(serde_json::from_slice(&body)?)
+fn parsed<T: DeserializeOwned>(answer: Option<Reply<T>>) -> Result<T, PeerError> {
+    Ok(answer.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?.json()?)
 }
 
 fn invalid() -> Response {

@@ -18,6 +18,7 @@ use dockless_meta::{
     ACCOUNT_CHANGES_MAX, AccountChange, Command, Ledger, LedgerError, NodeId, RowKind, View,
 };
 use dockless_oci::Digest;
+use dockless_peers::wire::accounts::Sources;
 use dockless_registry::access::merge::{
     self, NameConflict, OwnState, Stamp, TOKEN_KEY_ROWS, Table, VersionedRow,
 };
@@ -28,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::sync::{RwLock, oneshot};
 
-use super::provenance::{Provenance, Sources};
+use super::provenance::Provenance;
 
 const MARKER: &str = RowKind::SwarmMarker.prefix();
 const RECORDS: &str = RowKind::MergeRecord.prefix();

@@ -11,13 +11,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::Digest;
-use dockless_peers::{Asked, Peers, Request, Response, SILENT_AFTER, request};
+use dockless_peers::calls;
+use dockless_peers::{Asked, Peers, Request, Response, SILENT_AFTER};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
-use http::Method;
 use parking_lot::Mutex;
 
 /// How long a winner is remembered after the last request for it. Later pulls usually find the content at an agent that
@@ -29,9 +28,6 @@ const WINNERS_MAX: usize = 4_096;
 
 /// The number of arbiters, and of winners, that an agent tries before it fetches for itself.
 const ATTEMPTS_MAX: usize = 3;
-
-/// How long to wait for a busy arbiter, as long as it still responds to probes.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// One agent's side of all elections, as a candidate and as an arbiter.
 pub struct FetcherElection {
@@ -95,18 +91,20 @@ impl FetcherElection {
         let mut near = peers.connected();
         near.retain(|member| peers.is_near(member) && peers.silence(&member.node) < SILENT_AFTER);
         let nodes = near.iter().map(|member| member.node).chain([own_id]);
-        let failed_parameter = failed.map(|node| format!("&failed={node}")).unwrap_or_default();
-        let path = format!("/peer/v1/fetcher?digest={digest}{failed_parameter}");
+        let mut request = calls::ElectFetcher::request(digest);
+        if let Some(failed) = failed {
+            request = request.with("failed", failed);
+        }
         for arbiter in peers.discovery.closest_of(digest.as_str().as_bytes(), nodes, ATTEMPTS_MAX) {
             if arbiter == own_id {
                 let clock = &peers.runtime.clock;
                 return Some(self.winners.lock().elect(digest, own_id, failed, clock.monotonic()));
             }
-            let asking = peers.client.ask(&arbiter, request(Method::POST, &path, Bytes::new()), ANSWER_MAX);
-            if let Ok(Some((_, body))) =
+            let asking = peers.client.ask(&arbiter, request.clone());
+            if let Ok(Some(reply)) =
                 peers.unless_silent(&arbiter, Asked::Content, SILENT_AFTER, Box::pin(asking)).await
             {
-                return serde_json::from_slice::<String>(&body).ok()?.parse().ok();
+                return reply.json().ok()?.parse().ok();
             }
         }
         None
@@ -117,7 +115,7 @@ impl FetcherElection {
         let Some(Ok(digest)) = request.get("digest").map(Digest::parse) else { return Response::unknown() };
         let failed = request.get("failed").and_then(|node| node.parse().ok());
         let winner = self.winners.lock().elect(&digest, asker, failed, self.peers.runtime.clock.monotonic());
-        Response::json(&winner.to_string())
+        calls::ElectFetcher::respond(&winner.to_string())
     }
 }
 

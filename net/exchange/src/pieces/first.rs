@@ -5,22 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_peers::calls;
 use dockless_peers::wire::{EXCHANGED_BYTES_MIN, FetchRequest};
-use dockless_peers::{ASKED_ALONE_FOR, Asked, PeerError, SILENT_AFTER, ledger, request};
+use dockless_peers::{ASKED_ALONE_FOR, Asked, PeerError, SILENT_AFTER, ledger};
 use dockless_registry::{Error, RequestContext};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
-use http::Method;
 
 use super::Pieces;
 use super::shared::SharedBlob;
-
-/// How long to wait for the answer of the member that should fetch a blob. That member answers once the blob begins to
-/// arrive.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// The fetcher is chosen among this many members closest to the digest. If all are silent, each node fetches the blob
 /// itself.
@@ -61,11 +56,11 @@ impl Pieces {
             return None;
         }
         let asked = FetchRequest { repository: repository.clone(), manifest, digest: digest.clone() };
-        let body = Bytes::from(serde_json::to_vec(&asked).ok()?);
+        let request = calls::FetchBlob::request(&asked);
         let ask = |node: NodeId| {
-            let request = request(Method::POST, "/peer/v1/fetch", body.clone());
+            let request = request.clone();
             Box::pin(async move {
-                let asking = self.peers.client.ask(&node, request, ANSWER_MAX);
+                let asking = self.peers.client.ask(&node, request);
                 self.peers.unless_silent(&node, Asked::Content, SILENT_AFTER, asking).await
             })
         };

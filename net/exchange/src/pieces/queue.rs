@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
+use dockless_peers::calls;
 use dockless_peers::wire::{TicketAnswer, TicketRequest, key_of};
-use dockless_peers::{Asked, GONE_AFTER, Peers, SILENT_AFTER, post};
+use dockless_peers::{Asked, GONE_AFTER, Peers, SILENT_AFTER};
 use dockless_pieces::{PREDECESSORS, Queue, Ticket, UNQUEUED_NODES_MAX};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
@@ -85,11 +86,11 @@ impl Queues {
         if keeper == own_id {
             return self.issue(own_id, repository);
         }
-        let request = post("/peer/v1/ticket", &TicketRequest { repository: repository.clone() });
+        let asked = TicketRequest { repository: repository.clone() };
         let patience = patience_among(self.near_members().len());
-        let asking = self.peers.client.ask(&keeper, request, patience + BUSY_FOR);
-        let (_, body) = self.peers.unless_silent(&keeper, Asked::Content, patience, asking).await.ok()??;
-        let TicketAnswer { queue, number, predecessors, is_late } = serde_json::from_slice(&body).ok()?;
+        let asking = self.peers.client.ask(&keeper, calls::TakeTicket::request(patience + BUSY_FOR, &asked));
+        let reply = self.peers.unless_silent(&keeper, Asked::Content, patience, asking).await.ok()??;
+        let TicketAnswer { queue, number, predecessors, is_late } = reply.json().ok()?;
         let predecessors = predecessors.iter().take(PREDECESSORS).filter_map(|node| node.parse().ok());
         let predecessors = predecessors.filter(|node| *node != own_id).collect();
         Some(Ticket { queue, number, predecessors, is_late })

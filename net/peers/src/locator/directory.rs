@@ -17,7 +17,7 @@ use dockless_overlay::{Claim, DIRECTORY_MEMBERS, Handover, LEASE, Listing, Neigh
 use dockless_transport::Member;
 
 use super::Locator;
-use crate::client::post;
+use crate::calls;
 use crate::message::Request;
 use crate::wire::{HandedClaim, Hint, LookupAnswer, position};
 
@@ -26,9 +26,6 @@ const HINTS: usize = 8;
 
 /// The number of claims in one handover request, which then takes at most about 500 KiB.
 const HANDED_AT_ONCE: usize = 1_000;
-
-/// The time limit for one handover request.
-const HANDED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Whether a member may keep a directory. An idle member need not have described itself since this node started.
 pub(super) fn keeps_directory(member: &Member) -> bool {
@@ -211,8 +208,8 @@ impl Locator {
                         claim: claim.claim,
                         left_ms: claim.left.as_millis() as u64,
                     });
-                    let request = post("/peer/v1/directory", &handed.collect::<Vec<_>>());
-                    if let Err(error) = locator.peers.client.ask(&node, request, HANDED_WITHIN).await {
+                    let request = calls::HandOverClaims::request(&handed.collect());
+                    if let Err(error) = locator.peers.client.ask(&node, request).await {
                         return tracing::debug!(member = ?node, %error, "handing over directory entries failed; their holders register them again later");
                     }
                 }
@@ -220,7 +217,7 @@ impl Locator {
         }
     }
 
-    /// Handles `POST /peer/v1/directory`: stores the claims that another member hands over.
+    /// Handles [`calls::HandOverClaims`]: stores the claims that another member hands over.
     pub fn inherit_claims(&self, sender: Option<&Member>, claims: Vec<HandedClaim>) {
         for HandedClaim { repository, holder, claim, left_ms } in claims {
             let Ok(holder) = holder.parse() else { continue };

@@ -25,6 +25,7 @@ use futures_util::stream::FuturesUnordered;
 use super::Locator;
 use super::directory::checksum;
 use super::positions::Positions;
+use crate::calls::LOOKUP_ANSWER_MAX;
 use crate::client::PeerError;
 use crate::ledger;
 use crate::peers::{Asked, ChangesQuery, GONE_AFTER, MemberChanges, NOTICED_WITHIN};
@@ -35,10 +36,6 @@ const ANSWER_USUALLY: Duration = Duration::from_millis(500);
 
 /// Replaces `ANSWER_USUALLY` for a member that must be connected first, which takes six round trips.
 const CONNECTED_USUALLY: Duration = Duration::from_millis(1_500);
-
-/// How long a lookup waits for a member that it needs, such as a writer. Requests for lists of signatures have the same
-/// limit.
-pub const LOOKUP_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// Replaces `LOOKUP_ANSWER_MAX` for a read, if the member has left `MISSES_MAX` requests in a row unanswered.
 const WITHHELD_ANSWER_MAX: Duration = Duration::from_secs(1);

@@ -9,8 +9,9 @@ use dockless_runtime::UnixTime;
 use dockless_transport::Member;
 
 use super::Peers;
+use crate::calls;
 use crate::client::PeerError;
-use crate::wire::{Change, Changes, LookupAnswer};
+use crate::wire::{Change, LookupAnswer};
 
 /// The number of names in one response: about 170 kB, which a link of 0.5 Mbit/s carries within the time of a lookup.
 const PAGE: usize = 500;
@@ -82,26 +83,26 @@ impl Peers {
                 return Ok(MemberChanges::default());
             }
         }
-        let mut path = format!("/peer/v1/changes?repository={repository}");
+        let mut request = calls::ListChanges::request(repository, limit);
         for name in query.names.unwrap_or_default() {
-            path.push_str(&format!("&name={name}"));
+            request = request.with("name", name);
         }
-        path.push_str(query.parameters);
+        request = request.with_parameters(query.parameters);
         if query.names.is_none()
             && let Some(since) = query.since
         {
-            path.push_str(&format!("&since={since}"));
+            request = request.with("since", since);
         }
         // A request with `since` needs no pages unless it is part of a lookup. Its changes may all come at once,
         // because the alternative is to read the whole list.
         let is_paged = query.since.is_none() || after.is_some() || query.parameters.contains("&lookup=");
         if query.names.is_none() && is_paged {
-            path.push_str(&format!("&n={PAGE}"));
+            request = request.with("n", PAGE);
         }
         if let Some(after) = after {
-            path.push_str(&format!("&after={after}"));
+            request = request.with("after", after);
         }
-        let page: Option<Changes> = self.client.json(&member.node, &path, limit).await?;
+        let page = self.client.json(&member.node, request).await?;
         let Some(page) = page else { return Ok(MemberChanges::default()) };
         self.note_clock(member.node, UnixTime::from_ms(page.now_ms));
         Ok(MemberChanges {

@@ -21,19 +21,17 @@ use dockless_runtime::{Clock, Lru, async_trait};
 use dockless_transport::{Member, NodeKey, Permit};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::permits::Permits;
-use crate::client::{PERMIT_PATH, PeerError, post};
+use crate::calls;
+use crate::client::PeerError;
 use crate::ledger;
 use crate::peers::Peers;
+use crate::wire::PermitRequest;
 
 /// The placeholder that guests send where the protocol of members has a repository name.
 pub(crate) const NO_REPOSITORY: &str = "guest";
-
-/// How long another guest may take to say whether it has a blob. Then the members are asked.
-pub const GUEST_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// How long a guest that did not answer in time is skipped. After this time, its connection counts as lost.
 const SILENT_FOR: Duration = Duration::from_secs(60);
@@ -79,22 +77,6 @@ pub struct Guest {
     showing: Lru<(NodeId, Digest), watch::Receiver<()>>,
     /// For each blob, the guest to which this one has last left the download.
     yielded: Lru<Digest, NodeId>,
-}
-
-/// The request with a permit.
-#[derive(Serialize, Deserialize)]
-pub struct PermitRequest {
-    /// The permit of the sender.
-    pub permit: String,
-}
-
-/// The response to a valid permit.
-#[derive(Serialize, Deserialize)]
-pub struct PermitResponse {
-    /// Whether the guest has the blob, or is receiving it.
-    pub has: bool,
-    /// The responding guest's permit for the blob, which it needs to get pieces of the blob from the requesting guest.
-    pub permit: Option<String>,
 }
 
 impl Guest {
@@ -186,13 +168,12 @@ impl Guest {
         other: Member,
         permit: Permit,
     ) -> Option<Member> {
-        let request = post(&format!("/peer/v1/{PERMIT_PATH}"), &PermitRequest { permit: permit.to_string() });
-        let answer = peers.client.ask(&other.node, request, GUEST_ANSWER_MAX).await;
+        let request = calls::ShowPermit::request(&PermitRequest { permit: permit.to_string() });
+        let answer = peers.client.ask(&other.node, request).await;
         if matches!(answer, Err(PeerError::Timeout(_))) {
             self.silent.insert(other.node, peers.runtime.clock.monotonic());
         }
-        let Ok(Some((_, body))) = answer else { return None };
-        let response: PermitResponse = serde_json::from_slice(&body).ok()?;
+        let response = answer.ok()??.json().ok()?;
         if let Some(their_permit) = &response.permit {
             self.accept_permit(&other.node, their_permit);
         }

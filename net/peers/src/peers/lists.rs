@@ -4,7 +4,6 @@
 //! is unreachable without having left the swarm.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
@@ -14,10 +13,8 @@ use dockless_transport::Member;
 use futures_util::StreamExt as _;
 
 use super::{Gap, Peers};
+use crate::calls::{self, Outgoing};
 use crate::wire::{Hint, Names, Surroundings};
-
-/// The time limit for a page of a list.
-const LIST_MAX: Duration = Duration::from_secs(2);
 
 /// The maximum number of entries that are read from one member, for a list that is fetched as a whole.
 pub const LISTED_MAX: usize = 100_000;
@@ -51,7 +48,7 @@ impl Peers {
         // swarm, but every storage member is known to its neighbours.
         while !members.is_empty() && asked.len() + members.len() <= MEMBERS_MAX {
             asked.extend(members.iter().map(|member| member.node));
-            self.read_lists(&mut merged, &members, "/peer/v1/repositories?", last, limit).await;
+            self.read_lists(&mut merged, &members, &calls::ListRepositories::request(), last, limit).await;
             let mut named = BTreeSet::new();
             for Surroundings { neighbours, lost } in merged.surroundings.drain(..) {
                 let contacts = neighbours.into_iter().take(NEIGHBOURS).filter_map(Hint::contact);
@@ -142,8 +139,8 @@ impl Peers {
     /// The tags that the engines of some members have for a repository, in byte order.
     pub async fn engine_tags_of(&self, members: &[Member], repository: &RepositoryName) -> Vec<String> {
         let mut merged = Merged::default();
-        let path = format!("/peer/v1/engine-tags?repository={repository}");
-        self.read_lists(&mut merged, members, &path, None, LISTED_MAX).await;
+        let request = calls::ListEngineTags::request(repository);
+        self.read_lists(&mut merged, members, &request, None, LISTED_MAX).await;
         if self.lacks_engines(&merged) {
             self.note_gap(ListOf::Tags(repository.clone()), Gap::Doubt(NamesError::ListersUnreachable));
         }
@@ -156,16 +153,18 @@ impl Peers {
         &self,
         merged: &mut Merged,
         members: &[Member],
-        path: &str,
+        request: &Outgoing<Names>,
         last: Option<&str>,
         limit: usize,
     ) {
         let read_list = async |member: &Member| {
             let mut list = Names { next: last.map(str::to_owned), ..Names::default() };
             loop {
-                let after = list.next.take().map(|after| format!("&after={}", escaped(&after)));
-                let path = format!("{path}{}", after.unwrap_or_default());
-                let Ok(page) = self.client.json(&member.node, &path, LIST_MAX).await else {
+                let mut request = request.clone();
+                if let Some(after) = list.next.take() {
+                    request = request.with("after", escaped(&after));
+                }
+                let Ok(page) = self.client.json(&member.node, request).await else {
                     return Err(Box::new(member.clone()));
                 };
                 let Some(Names { names, next, surroundings }) = page else { return Ok(list) };

@@ -5,14 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_runtime::{Clock, Lru};
-use http::Method;
 use parking_lot::Mutex;
 
 use super::Peers;
-use crate::client::{PeerError, request};
+use crate::calls;
+use crate::client::PeerError;
 
 /// A member whose probe is unanswered for this long is silent, and others are preferred to it.
 pub const SILENT_AFTER: Duration = Duration::from_secs(2);
@@ -26,13 +25,6 @@ const QUIET_AFTER: Duration = Duration::from_secs(1);
 
 /// After this much silence, a member counts as down. A saturated link delays packets by seconds.
 pub const DOWN_AFTER: Duration = Duration::from_secs(20);
-
-/// The time limit of a probe that needs a new connection. A probe over the existing connection waits for [`DOWN_AFTER`]
-/// instead, because a second probe would only queue up behind the first.
-pub(super) const PROBE_MAX: Duration = Duration::from_secs(5);
-
-/// The path of a probe. Members answer it with 404.
-pub(super) const PROBE_PATH: &str = "/peer/v1/probe";
 
 /// How often a waiting request checks whether its member is silent.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -205,11 +197,12 @@ impl Peers {
         let client = self.client.clone();
         let member = self.member(node);
         self.spawn("probe a member", async move {
-            let request = request(Method::HEAD, PROBE_PATH, Bytes::new());
+            let request = calls::Probe::request();
             let answer = if member.connected && member.has_description() {
-                client.ask_over_libp2p(&member.node, request, DOWN_AFTER).await
+                // Wait longer, because a second probe would only queue up behind the first.
+                client.ask_over_libp2p(&member.node, request.within(DOWN_AFTER)).await
             } else {
-                client.ask(&member.node, request, PROBE_MAX).await
+                client.ask(&member.node, request).await
             };
             let mut contact = contact.lock();
             if is_response(&answer) && contact.silence(clock.monotonic()) >= SILENT_AFTER {

@@ -4,16 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_runtime::{Lru, timeout};
 use dockless_transport::Member;
-use http::Method;
 use tokio::sync::watch;
 
 use super::Peers;
-use super::liveness::{GONE_AFTER, PROBE_MAX, PROBE_PATH, is_response};
-use crate::client::request;
+use super::liveness::{GONE_AFTER, is_response};
+use crate::calls;
 
 /// The minimum time between two dials of one member.
 const DIALLED_EVERY: Duration = Duration::from_secs(2);
@@ -106,8 +104,7 @@ impl Peers {
         self.redials.latest.insert(node, (now, stage.clone()));
         let peers = self.clone();
         self.spawn("dial a lost member", async move {
-            let probe = request(Method::HEAD, PROBE_PATH, Bytes::new());
-            if is_response(&peers.client.ask(&node, probe, PROBE_MAX).await) {
+            if is_response(&peers.client.ask(&node, calls::Probe::request()).await) {
                 progress.send_replace(Stage::Connecting);
                 peers.connect_again(&node).await;
             } else {

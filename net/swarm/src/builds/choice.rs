@@ -1,37 +1,10 @@
-//! Chooses the latest *build*, the image that a member's container engine has under a tag, and defines the messages
-//! about builds. The member with that engine is the *builder*. This module does no I/O.
+//! Chooses the latest *build*, the image that a member's container engine has under a tag. The member with
+//! that engine is the *builder*. This module does no I/O.
 
 use std::collections::BTreeMap;
 
 use dockless_meta::NodeId;
-use dockless_oci::Digest;
-use serde::{Deserialize, Serialize};
-
-/// The image that a container engine has under a tag.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Build {
-    /// The id of the member whose engine has the image.
-    pub(super) builder: String,
-    /// The image's digest in the engine.
-    pub(super) image: Digest,
-    /// The creation time in the image's config, in milliseconds since 1970.
-    pub(super) built_ms: u64,
-    /// When the builder first saw the image under the tag. Reproducible builds differ only in this time.
-    pub(super) seen_ms: u64,
-    /// The digest under which the image is served, once the builder has compressed it.
-    pub(super) manifest: Option<Digest>,
-}
-
-/// The response to `GET /peer/v1/builds`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct BuildAnswer {
-    /// The build that the member's engines have now.
-    pub(super) own: Option<Build>,
-    /// Set if an engine that offers the repository does not answer.
-    pub(super) failure: Option<String>,
-    /// The build that the member served last, if it is still in the member's store.
-    pub(super) stored: Option<Build>,
-}
+use dockless_peers::wire::{Build, BuildAnswer};
 
 /// The latest build, and the member that has reported it. A stored build counts only while its builder gives no answer.
 pub(super) fn choose(answers: &BTreeMap<NodeId, BuildAnswer>) -> Option<(NodeId, &Build)> {
@@ -55,6 +28,8 @@ pub(super) fn choose(answers: &BTreeMap<NodeId, BuildAnswer>) -> Option<(NodeId,
 
 #[cfg(test)]
 mod tests {
+    use dockless_oci::Digest;
+
     use super::*;
 
     fn node(number: u8) -> NodeId {

@@ -3,10 +3,9 @@
 
 use dockless_oci::{RepositoryName, Tag};
 use dockless_peers::State;
+use dockless_peers::wire::Build;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use super::choice::Build;
 
 const FILE: &str = "builds";
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::Digest;
-use dockless_peers::{Guest, PERMIT_PATH, PermitRequest, PermitResponse, Request, Response};
+use dockless_peers::calls::{self, Call};
+use dockless_peers::wire::{PermitRequest, PermitResponse};
+use dockless_peers::{Guest, Request, Response};
 use dockless_rest::guests::KnownGuest;
 use dockless_runtime::{Backoff, Worker};
 use dockless_transport::Contact;
 use futures_util::future::join_all;
-use http::Method;
 
 use super::Running;
 
@@ -26,18 +27,19 @@ impl Running {
         &self,
         guest: &Guest,
         node: &NodeId,
+        call: Call,
         request: &Request,
     ) -> Option<Response> {
-        if request.path == PERMIT_PATH && request.method == Method::POST {
-            let PermitRequest { permit } = serde_json::from_slice(&request.body).ok()?;
+        if call == Call::ShowPermit {
+            let PermitRequest { permit } = calls::ShowPermit::read(&request.body)?;
             let digest = guest.accept_permit(node, &permit)?;
             self.peers.discovery.touch(node);
             let has = self.pieces.offers(guest, node, &digest).await;
             let permit = guest.permits.own(&digest).map(|(_, own)| own.to_string());
-            return Some(Response::json(&PermitResponse { has, permit }));
+            return Some(calls::ShowPermit::respond(&PermitResponse { has, permit }));
         }
-        let digest = Digest::parse(request.path.strip_prefix("blobs/")?).ok()?;
-        if request.method != Method::GET || !guest.permits.allows(node, &digest) {
+        let digest = Digest::parse(request.path_argument()).ok()?;
+        if call != Call::ReadBlob || !guest.permits.allows(node, &digest) {
             return None;
         }
         Some(Response::Blob(self.peers.repository_with(&digest)?, digest))

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference};
+use dockless_peers::calls;
 use dockless_peers::{Request, Response, label};
 use dockless_registry::Error;
 use dockless_rest::nodes::{NodeProgress, Rollout, Transfer};
@@ -105,6 +106,6 @@ impl Running {
                 progress.stored.push(digest);
             }
         }
-        Ok(Response::json(&progress))
+        Ok(calls::ShowProgress::respond(&progress))
     }
 }

@@ -11,14 +11,15 @@ use dockless_fetch::Attempts;
 use dockless_http::{DownloadError, ResumedBody};
 use dockless_meta::NodeId;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
+use dockless_peers::calls;
 use dockless_peers::wire::EXCHANGED_BYTES_MIN;
-use dockless_peers::{PeerError, label, ledger, request};
+use dockless_peers::{PeerError, label, ledger};
 use dockless_registry::{
     ArrivingFile, BlobSender, BlobStream, SourceBlob, SourceError, StreamedBlob, fits_unconfirmed,
 };
 use dockless_transport::Member;
 use futures_util::{StreamExt as _, stream};
-use http::{Method, StatusCode};
+use http::StatusCode;
 use hyper::body::Incoming;
 
 use super::progress::DirectDownload;
@@ -222,10 +223,8 @@ impl Download {
         let body = match &mut self.body {
             Some(body) => body,
             None => {
-                let path = super::holder::blob_path(&self.repository, &self.digest);
-                let mut request = request(Method::GET, &path, Bytes::new());
-                request.headers_mut().extend(dockless_http::range_from(self.offset));
-                let sending = peers.client.send(&self.sender.node, request, limit);
+                let request = calls::ReadBlob::request(&self.repository, &self.digest, limit);
+                let sending = peers.client.send(&self.sender.node, request.starting_at(self.offset));
                 let response = self.downloader.ask(&self.sender, &self.repository, sending).await?;
                 let expected = if self.offset > 0 { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
                 if response.status() != expected {

@@ -2,8 +2,8 @@
 //! registry does.
 //!
 //! When many members need one delta, they form a tree: the member that has the layer (the holder) is the root. It sends
-//! the delta to the first few members that ask, and refers each later member to an earlier one (`POST
-//! /peer/v1/delta-sender`).
+//! the delta to the first few members that ask, and refers each later member to an earlier one
+//! ([`calls::ChooseDeltaSender`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +12,15 @@ use bytes::Bytes;
 use dockless_http::ResumedBody;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_peers::{PeerError, Response, label, post, request};
+use dockless_peers::calls;
+use dockless_peers::wire::SenderRequest;
+use dockless_peers::{PeerError, Response, label};
 use dockless_registry::{BlobStream, DeltaAnswer, DeltaRequest, Error, SourceError};
 use dockless_runtime::Lru;
 use dockless_transport::Member;
 use futures_util::{StreamExt as _, stream};
-use http::{Method, header};
+use http::header;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use super::{Downloader, unavailable};
 
@@ -36,14 +37,6 @@ const TREE_HOLDS: Duration = Duration::from_secs(10 * 60);
 const LAYERS_MAX: usize = 256;
 /// The maximum number of members in a tree.
 const MEMBERS_MAX: usize = 4_096;
-
-/// Asks which member sends a delta. The response is the id of the sender, or null if the holder sends the delta itself.
-#[derive(Deserialize, Serialize)]
-struct SenderRequest {
-    repository: RepositoryName,
-    digest: Digest,
-    base: Digest,
-}
 
 /// Identifies a tree by repository, layer, base layer and zone. Each zone has its own tree for a delta.
 type TreeKey = (RepositoryName, Digest, Digest, String);
@@ -121,11 +114,9 @@ impl Downloader {
         let repository = wanted.repository.clone();
         let digest = wanted.digest.clone();
         let asked = SenderRequest { repository, digest, base: wanted.bases.first()?.clone() };
-        let answer =
-            self.peers.client.ask(&holder.node, post("/peer/v1/delta-sender", &asked), STALL_MAX).await;
-        let Ok(Some((_, body))) = answer else { return None };
-        let sender: String = serde_json::from_slice(&body).ok()?;
-        sender.parse().ok()
+        let request = calls::ChooseDeltaSender::request(STALL_MAX, &asked);
+        let sender = self.peers.client.json(&holder.node, request).await.ok().flatten()?;
+        sender?.parse().ok()
     }
 
     async fn delta_from(
@@ -133,9 +124,8 @@ impl Downloader {
         member: Member,
         wanted: &DeltaRequest,
     ) -> Result<DeltaAnswer<BlobStream>, PeerError> {
-        let path = format!("/v2/{}/{}", wanted.repository, wanted.path());
-        let sending =
-            self.peers.client.send(&member.node, request(Method::GET, &path, Bytes::new()), STALL_MAX);
+        let request = calls::ReadDelta::request(&wanted.repository, &wanted.path(), STALL_MAX);
+        let sending = self.peers.client.send(&member.node, request);
         let response = self.ask(&member, &wanted.repository, sending).await?;
         let status = response.status();
         let content_type = response.headers().get(header::CONTENT_TYPE).cloned();
@@ -156,14 +146,13 @@ impl Downloader {
         body: &[u8],
     ) -> Result<Response, Error> {
         let SenderRequest { repository, digest, base } =
-            serde_json::from_slice(body).map_err(|_| Error::BlobUnknown)?;
+            calls::ChooseDeltaSender::read(body).ok_or(Error::BlobUnknown)?;
         let member = member.ok_or(Error::BlobUnknown)?;
-        if !self.peers.sharing.may_read(Some(member), &repository) {
-            return Err(Error::BlobUnknown);
-        }
         let key = (repository, digest, base, member.zone.clone());
         let now = self.peers.runtime.clock.monotonic();
-        Ok(Response::json(&self.delta_trees.join(key, member.node, now).map(|parent| parent.to_string())))
+        Ok(calls::ChooseDeltaSender::respond(
+            &self.delta_trees.join(key, member.node, now).map(|parent| parent.to_string()),
+        ))
     }
 }
 

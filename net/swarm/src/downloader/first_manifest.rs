@@ -1,18 +1,13 @@
 //! Lets one member fetch a manifest from an upstream registry for the whole swarm, because that registry counts each
 //! download against the rate limit of the members' common address.
 
-use std::time::Duration;
-
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_peers::calls;
 use dockless_peers::{Request, Response};
 use dockless_registry::{Error, RequestContext};
 use dockless_transport::Member;
 
 use super::Downloader;
-
-/// The time limit for the other member to fetch the manifest. This node asks the upstream registry itself long before
-/// the limit is reached.
-const FETCHED_WITHIN: Duration = Duration::from_secs(20);
 
 impl Downloader {
     /// Asks another member to fetch a manifest, and returns that member once it has the manifest. Returns `None` if
@@ -27,9 +22,9 @@ impl Downloader {
         if peers.guest.is_some() || !self.is_hurried(repository) {
             return None;
         }
-        let path = &format!("/peer/v1/upstream-manifest?repository={repository}&digest={digest}");
+        let request = &calls::FetchManifest::request(repository, digest);
         let fetches = |node| async move {
-            let asking = peers.client.get(&node, path, FETCHED_WITHIN);
+            let asking = peers.client.ask(&node, request.clone());
             matches!(self.ask(&peers.member(&node), repository, asking).await, Ok(Some(_)))
         };
         // Where the nodes elect a fetcher for each digest, ask the elected node.
@@ -65,6 +60,6 @@ impl Downloader {
         // this member.
         let fetched =
             registry.look_up(&RequestContext::by_owner(repository), &Reference::Digest(digest)).await;
-        Ok(if fetched.is_ok() { Response::json(&true) } else { Response::unknown() })
+        Ok(if fetched.is_ok() { Response::done() } else { Response::unknown() })
     }
 }

@@ -7,18 +7,18 @@ use std::collections::HashMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_fetch::Attempts;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_peers::calls::{self, Reply};
 use dockless_peers::wire::EXCHANGED_BYTES_MIN;
-use dockless_peers::{Answers, GONE_AFTER, MANY_MEMBERS, PeerError, asked_alone_for, ledger, request};
+use dockless_peers::{Answers, GONE_AFTER, MANY_MEMBERS, PeerError, asked_alone_for, ledger};
 use dockless_registry::SourceError;
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use http::{Method, StatusCode, header};
+use http::{StatusCode, header};
 use parking_lot::Mutex;
 
 use super::{Downloader, unavailable};
@@ -313,25 +313,26 @@ impl Downloader {
         digest: &Digest,
         limit: Duration,
     ) -> Result<Option<u64>, PeerError> {
-        // With `linked`, the member reports the blob only if it has the blob in this very repository.
-        let linked = if self.is_expected_in(repository, digest) { "" } else { "&linked" };
-        let request = request(Method::HEAD, &(blob_path(repository, digest) + linked), Bytes::new());
+        let mut request = calls::HasBlob::request(repository, digest, limit);
+        if !self.is_expected_in(repository, digest) {
+            request = request.flag("linked");
+        }
         // In a rollout, each member asks all others about many layers at once, and cancels most requests. Use the
         // existing libp2p connection, because a new connection for each request would fill the network with handshakes.
         let over_libp2p = if member.connected && member.has_description() {
-            Some(self.peers.client.ask_over_libp2p(&member.node, request.clone(), limit).await)
+            Some(self.peers.client.ask_over_libp2p(&member.node, request.clone()).await)
         } else {
             None
         };
         let answer = match over_libp2p {
             // Fall back to an HTTP connection: a member drops the libp2p streams for which its queue has no room.
             None | Some(Err(PeerError::Connect(_) | PeerError::Http(_) | PeerError::Body(_))) => {
-                self.peers.client.ask(&member.node, request, limit).await
+                self.peers.client.ask(&member.node, request).await
             }
             Some(answer) => answer,
         };
         match answer {
-            Ok(Some((head, _))) if head.status() == StatusCode::OK => {
+            Ok(Some(Reply { head, .. })) if head.status() == StatusCode::OK => {
                 let length = head.headers().get(header::CONTENT_LENGTH);
                 Ok(length.and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok()))
             }
@@ -365,8 +366,4 @@ impl Downloader {
     pub(super) fn has_suspects(&self, digest: &Digest) -> bool {
         self.peers.connected().iter().any(|member| self.suspects.weight(digest, &member.node) > 0)
     }
-}
-
-pub(super) fn blob_path(repository: &RepositoryName, digest: &Digest) -> String {
-    format!("/peer/v1/blobs/{digest}?repository={repository}")
 }

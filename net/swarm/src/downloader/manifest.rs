@@ -4,9 +4,9 @@
 //! *directory* consists of the members that track who has a repository.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use dockless_oci::{Algorithm, Digest, Reference, RepositoryName};
+use dockless_peers::calls::{self, Reply};
 use dockless_peers::{Answers, asked_alone_for, label, ledger};
 use dockless_registry::{Manifest, SourceError};
 use dockless_runtime::timeout;
@@ -16,9 +16,6 @@ use futures_util::stream::FuturesUnordered;
 use http::header;
 
 use super::{Downloader, unavailable};
-
-/// The time limit for a manifest. An engine may have to create it first.
-const MANIFEST_MAX: Duration = Duration::from_secs(20);
 
 impl Downloader {
     /// See [`dockless_registry::Source::manifest`].
@@ -42,18 +39,20 @@ impl Downloader {
         });
         // Any mirror may have a tag or digest of its upstream registry.
         let is_expected = must_exist || !self.peers.mirrors_of(repository).is_empty();
-        let path = format!("/v2/{repository}/manifests/{reference}");
+        let request = calls::PullManifest::request(repository, reference);
         let is_hurried = self.is_hurried(repository);
         // Track whether a member with an engine fails. The images of an engine have no replicas, so no other member can
         // say that they do not exist.
         let has_engine_failed = AtomicBool::new(false);
         let ask = async |member: &Member| {
-            let asking = self.peers.client.get(&member.node, &path, MANIFEST_MAX);
+            let asking = self.peers.client.ask(&member.node, request.clone());
             let answer = self.ask(member, repository, asking).await;
             if answer.is_err() && self.locator.offers_from_engine(&member.node, repository) {
                 has_engine_failed.store(true, Ordering::Relaxed);
             }
-            let Some((head, bytes)) = answer.map_err(|error| unavailable(member, &error))? else {
+            let Some(Reply { head, body: bytes, .. }) =
+                answer.map_err(|error| unavailable(member, &error))?
+            else {
                 return Ok(None);
             };
             let text = |name| head.headers().get(name).and_then(|value| value.to_str().ok());

@@ -1,4 +1,4 @@
-//! Fetches and serves parts of layers (a layer's index, or a range of its bytes): `POST /peer/v1/layer-part`.
+//! Fetches and serves parts of layers (a layer's index, or a range of its bytes).
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_peers::{Asked, GONE_AFTER, PeerError, Response, label, post};
+use dockless_peers::calls;
+use dockless_peers::{Asked, GONE_AFTER, PeerError, Response, label};
 use dockless_registry::{Error, INDEX_BYTES_MAX, IndexesFor, LayerPart, PartRequest, SourceError};
 use dockless_runtime::{Clock, Lru, timeout};
 use dockless_transport::Member;
@@ -73,7 +74,7 @@ impl Downloader {
                 asking.push(async move {
                     let limit = if is_index { BUILD_MAX } else { STALL_MAX };
                     let sending =
-                        self.peers.client.send(&member.node, post("/peer/v1/layer-part", request), limit);
+                        self.peers.client.send(&member.node, calls::ReadLayerPart::request(limit, request));
                     let response = self
                         .peers
                         .unless_silent(&member.node, Asked::Content, GONE_AFTER, Box::pin(sending))
@@ -183,11 +184,7 @@ impl Downloader {
         member: Option<&Member>,
         body: &[u8],
     ) -> Result<Response, Error> {
-        let request: PartRequest = serde_json::from_slice(body).map_err(|_| Error::BlobUnknown)?;
-        self.peers.registry.check_visibility(&request.repository, None).await;
-        if !self.peers.sharing.may_read(member, &request.repository) {
-            return Err(Error::BlobUnknown);
-        }
+        let request = calls::ReadLayerPart::read(body).ok_or(Error::BlobUnknown)?;
         let is_as_strict = member.is_some_and(|member| self.peers.sharing.is_as_strict_as(member));
         let asker = if is_as_strict { IndexesFor::SameTrust } else { IndexesFor::LessTrust };
         let bytes = self.peers.registry.layer_part(&request, asker).await?.ok_or(Error::BlobUnknown)?;

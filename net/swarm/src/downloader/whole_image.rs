@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_peers::calls;
 use dockless_peers::{Request, Response, ledger};
 use dockless_registry::Error;
 use dockless_runtime::Lru;
@@ -18,9 +19,6 @@ use super::Downloader;
 /// How long an answer counts. It is enough for the layers that a pull begins together, and short because the image may
 /// be deleted.
 const CONFIRMED_FOR: Duration = Duration::from_secs(5);
-
-/// The time limit for the answer. The search for the layer runs meanwhile.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// An image with more blobs than this is never confirmed, because each of them is checked.
 const BLOBS_MAX: usize = 256;
@@ -63,8 +61,7 @@ impl Downloader {
         {
             return answer.is_whole;
         }
-        let path = format!("/peer/v1/whole-image?repository={repository}&digest={manifest}");
-        let asking = self.peers.client.get(&member.node, &path, ANSWER_MAX);
+        let asking = self.peers.client.ask(&member.node, calls::HasWholeImage::request(repository, manifest));
         let is_whole = matches!(self.ask(member, repository, asking).await, Ok(Some(_)));
         *known = Some(Answer { is_whole, until: clock.monotonic() + CONFIRMED_FOR });
         is_whole
@@ -89,6 +86,6 @@ impl Downloader {
             }
             self.peers.check_deliverable(repository, blob).await?;
         }
-        Ok(Response::json(&true))
+        Ok(Response::done())
     }
 }

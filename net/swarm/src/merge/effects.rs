@@ -6,21 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use dockless_accounts::Exchange;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_peers::calls;
 use dockless_peers::label;
+use dockless_peers::wire::accounts::{Outlook, Question};
 use dockless_registry::access::merge::{OwnState, Table};
 use dockless_rest::settings::{Effect, EffectKind};
 use dockless_runtime::async_trait;
-use serde::{Deserialize, Serialize};
 
 use super::Merges;
-
-/// The time limit for a member to work out its effects.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The maximum size of a request. Members read at most 1 MiB.
 const QUESTION_BYTES_MAX: usize = 900 << 10;
@@ -44,23 +41,6 @@ pub trait Forecast: Send + Sync {
         rows: BTreeMap<String, Option<String>>,
         repositories: Vec<RepositoryName>,
     ) -> Vec<Effect>;
-}
-
-/// The body of `POST /peer/v1/accounts/effects`.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Question {
-    /// The rows that would change, by key. `None` means that the row would be deleted.
-    rows: BTreeMap<String, Option<String>>,
-    /// Hashes of the names of repositories that another side has.
-    repositories: BTreeSet<String>,
-}
-
-/// The response to a [`Question`].
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct Outlook {
-    effects: Vec<Effect>,
-    /// The digest of each tag, by repository and tag, for the repositories whose hashes are in the question.
-    tags: BTreeMap<String, BTreeMap<String, Digest>>,
 }
 
 fn hash(repository: &str) -> String {
@@ -156,10 +136,11 @@ impl Merges {
         if *node == exchange.peers.discovery.id() {
             return self.outlook(exchange, question).await.ok_or_else(|| "this node is stopping".to_owned());
         }
-        if serde_json::to_vec(&question).is_ok_and(|body| body.len() > QUESTION_BYTES_MAX) {
+        let request = calls::ForecastMerge::request(&question);
+        if request.size() > QUESTION_BYTES_MAX {
             return Err("too many accounts or repositories differ".to_owned());
         }
-        let answer = exchange.ask(node, "/peer/v1/accounts/effects", &question, ANSWERED_WITHIN).await;
+        let answer = exchange.ask(node, request).await;
         answer.map_err(|error| format!("asking the member failed: {error}"))
     }
 

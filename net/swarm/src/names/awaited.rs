@@ -9,12 +9,12 @@ use dockless_meta::{NodeId, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::Findings;
 use dockless_peers::label;
+use dockless_peers::wire::Withdrawal;
 use dockless_registry::AwaitedImage;
 use dockless_runtime::Lru;
 use parking_lot::Mutex;
 
 use super::NameResolver;
-use super::withdrawal::Withdrawal;
 
 /// The largest difference that is expected between the clocks of two members.
 const CLOCKS_DIFFER_MS: u64 = 1_000;

@@ -1,4 +1,4 @@
-//! Announces deleted manifests and blobs to other members: `/peer/v1/deletions`.
+//! Announces deleted manifests and blobs to other members.
 //!
 //! A *tombstone* is the record of a deletion. The *holders* of a repository are the members that have it.
 
@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_peers::{ChangesQuery, LOOKUP_ANSWER_MAX, PeerError, Response, post};
+use dockless_peers::calls;
+use dockless_peers::{ChangesQuery, LOOKUP_ANSWER_MAX, PeerError, Response};
 use dockless_registry::Error;
 use dockless_transport::Member;
 use futures_util::future::join_all;
@@ -66,12 +67,12 @@ impl NameResolver {
         tombstones: &[NameChange],
     ) {
         let signed: Vec<_> = tombstones.iter().map(|change| self.peers.signed(change.clone())).collect();
-        let request = &post(&format!("/peer/v1/deletions?repository={repository}"), &signed);
+        let request = &calls::SendDeletions::request(repository, &signed);
         let names = &tombstones.iter().map(|change| change.name.clone()).collect::<Vec<_>>();
         let mut sending = Vec::new();
         for member in members {
             sending.push(async move {
-                match self.peers.client.ask(&member.node, request.clone(), LOOKUP_ANSWER_MAX).await {
+                match self.peers.client.ask(&member.node, request.clone()).await {
                     Ok(None) => {
                         // The member has not stored the tombstones. Send it a `changing` notice
                         // instead, which makes it ask for the changes. If the notice fails, the member learns of the
@@ -87,14 +88,14 @@ impl NameResolver {
         join_all(sending).await;
     }
 
-    /// Handles `POST /peer/v1/deletions`.
+    /// Handles [`calls::SendDeletions`].
     pub(crate) async fn on_deletions(
         &self,
         sender: &NodeId,
         repository: &RepositoryName,
         body: &[u8],
     ) -> Result<Response, Error> {
-        let Ok(changes) = serde_json::from_slice(body) else {
+        let Some(changes) = calls::SendDeletions::read(body) else {
             return Ok(Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid list of deletions"));
         };
         let is_here = self.peers.registry.stored().view()?.repository_exists(repository)?;
@@ -104,6 +105,6 @@ impl NameResolver {
             tombstones.retain(|change| change.target.is_none());
             self.peers.merge(repository, tombstones).await?;
         }
-        Ok(Response::json(&true))
+        Ok(Response::done())
     }
 }

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use dockless_meta::NodeId;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_peers::PeerError;
+use dockless_peers::calls::{self, Outgoing};
 use dockless_peers::wire::Names;
-use dockless_peers::{LOOKUP_ANSWER_MAX, PeerError};
 use dockless_registry::NamesError;
 use futures_util::future::join_all;
 
@@ -27,11 +28,11 @@ impl NameResolver {
         repository: &RepositoryName,
         kind: ReferenceKind,
     ) -> Result<Vec<Digest>, NamesError> {
-        let path = match kind {
-            ReferenceKind::Manifest => format!("/peer/v1/manifests?repository={repository}&all"),
-            ReferenceKind::Blob => format!("/peer/v1/linked?repository={repository}"),
+        let request = match kind {
+            ReferenceKind::Manifest => calls::ListManifests::request(repository).flag("all"),
+            ReferenceKind::Blob => calls::ListBlobs::request(repository),
         };
-        self.list_at_members(repository, &path, Pages::First).await
+        self.list_at_members(repository, &request, Pages::First).await
     }
 
     /// See [`dockless_registry::Names::manifests_elsewhere`].
@@ -39,18 +40,22 @@ impl NameResolver {
         &self,
         repository: &RepositoryName,
     ) -> Result<Vec<Digest>, NamesError> {
-        self.list_at_members(repository, &format!("/peer/v1/manifests?repository={repository}"), Pages::All)
-            .await
+        self.list_at_members(repository, &calls::ListManifests::request(repository), Pages::All).await
     }
 
-    /// Reads the digests that one member lists at `path`.
-    async fn list_at(&self, member: &NodeId, path: &str, pages: Pages) -> Result<Vec<Digest>, PeerError> {
+    /// Reads the digests that one member lists for `request`.
+    async fn list_at(
+        &self,
+        member: &NodeId,
+        request: &Outgoing<Names>,
+        pages: Pages,
+    ) -> Result<Vec<Digest>, PeerError> {
         let mut found = Vec::new();
-        let mut target = path.to_owned();
-        while let Some(page) = self.peers.client.json::<Names>(member, &target, LOOKUP_ANSWER_MAX).await? {
+        let mut asked = request.clone();
+        while let Some(page) = self.peers.client.json(member, asked).await? {
             found.extend(page.names.iter().filter_map(|name| Digest::parse(name).ok()));
             match page.next.and_then(|next| Digest::parse(&next).ok()) {
-                Some(next) if pages == Pages::All => target = format!("{path}&after={next}"),
+                Some(next) if pages == Pages::All => asked = request.clone().with("after", next),
                 _ => break,
             }
         }
@@ -62,7 +67,7 @@ impl NameResolver {
     async fn list_at_members(
         &self,
         repository: &RepositoryName,
-        path: &str,
+        request: &Outgoing<Names>,
         pages: Pages,
     ) -> Result<Vec<Digest>, NamesError> {
         let replica_holders = self.locator.replica_holders(repository).await;
@@ -71,7 +76,8 @@ impl NameResolver {
         members.retain(|member| {
             !silent.contains(&member.node) && !self.peers.sharing.excludes(member, repository)
         });
-        let asking: Vec<_> = members.iter().map(|member| self.list_at(&member.node, path, pages)).collect();
+        let asking: Vec<_> =
+            members.iter().map(|member| self.list_at(&member.node, request, pages)).collect();
         let mut found = BTreeSet::new();
         let mut has_replica = self.locator.has_replica(repository);
         for (member, answer) in members.iter().zip(join_all(asking).await) {

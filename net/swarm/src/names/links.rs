@@ -1,4 +1,4 @@
-//! Finds blobs that were uploaded to other members: `/peer/v1/links`.
+//! Finds blobs that were uploaded to other members.
 //!
 //! A *link* records that a repository contains a blob. The usual lookup of a repository's holders (the members that
 //! have it) cannot find a blob until a manifest references the blob. The members behind one load balancer are near each
@@ -6,7 +6,8 @@
 
 use dockless_oci::{Digest, RepositoryName};
 use dockless_overlay::ASKED_MAX;
-use dockless_peers::{LOOKUP_ANSWER_MAX, PeerError, Request, Response};
+use dockless_peers::calls;
+use dockless_peers::{PeerError, Request, Response};
 use dockless_registry::{BlobLink, Error};
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
@@ -75,9 +76,11 @@ impl NameResolver {
         if self.peers.statuses.silent().contains(&member.node) {
             return (member, Vec::new());
         }
-        let within = repository.map(|repository| format!("&repository={repository}")).unwrap_or_default();
-        let path = format!("/peer/v1/links?digest={digest}{within}");
-        let answer = self.peers.client.json::<Vec<BlobLink>>(&member.node, &path, LOOKUP_ANSWER_MAX).await;
+        let mut request = calls::ListLinks::request(digest);
+        if let Some(repository) = repository {
+            request = request.with("repository", repository);
+        }
+        let answer = self.peers.client.json(&member.node, request).await;
         if matches!(answer, Err(PeerError::Timeout(_))) {
             self.peers.statuses.note_silence(member.node);
         }
@@ -94,7 +97,7 @@ impl NameResolver {
         (member, links)
     }
 
-    /// Handles `GET /peer/v1/links`.
+    /// Handles [`calls::ListLinks`].
     pub(crate) async fn on_links_request(
         &self,
         member: Option<&Member>,
@@ -107,6 +110,6 @@ impl NameResolver {
         if let Some(link) = links.first() {
             self.peers.check_deliverable(&link.repository, &digest).await?;
         }
-        Ok(Response::json(&links))
+        Ok(calls::ListLinks::respond(&links))
     }
 }

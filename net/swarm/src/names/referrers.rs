@@ -9,7 +9,8 @@ use std::time::Duration;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Index, Reference, RepositoryName};
 use dockless_overlay::ANSWERS_REUSED_FOR;
-use dockless_peers::{Gap, LOOKUP_ANSWER_MAX, PeerError, ledger};
+use dockless_peers::calls::{self, Reply};
+use dockless_peers::{Gap, PeerError, ledger};
 use dockless_registry::{Error, ListOf, NamesError};
 use dockless_runtime::timeout;
 use futures_util::StreamExt as _;
@@ -107,16 +108,18 @@ impl NameResolver {
         subject: &Digest,
     ) -> Result<Vec<Digest>, PeerError> {
         let mut listed = Vec::new();
-        let mut after = String::new();
+        let first = calls::ListReferrers::request(repository, subject);
+        let mut request = first.clone();
         for _ in 0..PAGES_MAX {
-            let path = format!("/v2/{repository}/referrers/{subject}{after}");
-            let Some((head, body)) = self.peers.client.get(&node, &path, LOOKUP_ANSWER_MAX).await? else {
+            let Some(Reply { head, body, .. }) = self.peers.client.ask(&node, request).await? else {
                 return Ok(listed);
             };
             let page: Index = serde_json::from_slice(&body)?;
             listed.extend(page.manifests.into_iter().map(|referrer| referrer.digest));
             match listed.last() {
-                Some(last) if head.headers().contains_key(header::LINK) => after = format!("?last={last}"),
+                Some(last) if head.headers().contains_key(header::LINK) => {
+                    request = first.clone().with("last", last)
+                }
                 _ => return Ok(listed),
             }
         }

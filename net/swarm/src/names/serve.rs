@@ -10,6 +10,7 @@ use std::sync::Arc;
 use dockless_meta::{NodeId, View};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_overlay::{Leasing, Query};
+use dockless_peers::calls;
 use dockless_peers::ledger::{self, CHANGED_MAX, latest_changes};
 use dockless_peers::wire::{Changes, Hint, PAGE_MAX, position};
 use dockless_peers::{Request, Response};
@@ -18,7 +19,7 @@ use dockless_registry::{Error, Registry};
 use super::NameResolver;
 
 impl NameResolver {
-    /// Handles `GET /peer/v1/changes`. The response has only the names for which `is_wanted` is true.
+    /// Handles [`calls::ListChanges`]. The response has only the names for which `is_wanted` is true.
     pub(crate) fn on_changes_request(
         self: &Arc<Self>,
         node: &NodeId,
@@ -111,7 +112,7 @@ impl NameResolver {
                 || self.part_may_be_away(repository, names.first())?);
         let changes = changes.into_iter().map(|change| self.peers.signed(change));
         let next = next.map(|next| next.to_string());
-        Ok(Response::json(&Changes {
+        Ok(calls::ListChanges::respond(&Changes {
             now_ms: self.peers.runtime.clock.unix_ms(),
             changes: changes.collect(),
             position: Some(view.index()),

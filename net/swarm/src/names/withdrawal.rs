@@ -5,32 +5,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dockless_meta::{NodeId, Stamp};
 use dockless_oci::{Reference, RepositoryName};
-use dockless_peers::post;
+use dockless_peers::calls;
+use dockless_peers::wire::Withdrawal;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 
 use super::NameResolver;
-
-/// The time limit for telling a member.
-const TOLD_WITHIN: Duration = Duration::from_secs(10);
-
-/// The body of `POST /peer/v1/withdrawal`.
-#[derive(Deserialize, Serialize)]
-pub(crate) struct Withdrawal {
-    pub(super) repository: RepositoryName,
-    /// The names of the announcement, in its order.
-    names: Vec<String>,
-}
-
-impl Withdrawal {
-    pub(super) fn names(&self) -> Vec<Reference> {
-        self.names.iter().filter_map(|name| Reference::parse(name).ok()).collect()
-    }
-}
 
 /// An announcement of this node. When it is dropped, it is withdrawn unless one of its tags has changed.
 pub(crate) struct OwnAnnouncement {
@@ -77,12 +59,12 @@ impl Drop for OwnAnnouncement {
         if stamps.as_ref() != Some(&self.stamps_before) {
             return;
         }
-        let request = post("/peer/v1/withdrawal", &self.withdrawal);
+        let request = calls::Withdraw::request(&self.withdrawal);
         let receivers = std::mem::take(&mut self.receivers);
         let client = self.resolver.peers.client.clone();
         self.resolver.peers.spawn("withdraw an announcement", async move {
             // A member that misses this keeps the announcement. That is the cautious side.
-            join_all(receivers.iter().map(|node| client.ask(node, request.clone(), TOLD_WITHIN))).await;
+            join_all(receivers.iter().map(|node| client.ask(node, request.clone()))).await;
         });
     }
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
+use dockless_peers::calls::REPLICATION_ANSWER_MAX;
 use dockless_peers::{GONE_AFTER, LocalReplicas as _, Members};
 use dockless_registry::{Copies, NamesError};
 use dockless_runtime::timeout;
 use dockless_transport::Member;
 
-use super::offer::ANSWER_MAX;
 use super::tracker::{Replica, Tracked};
 use super::{RETRY_MIN, Replication};
 
@@ -146,7 +146,7 @@ impl Replication {
                 }
                 let outlook = Outlook::of(tracked, &members, &mirrors);
                 // A copy that fills the link can delay the heartbeats, so that its member seems to be away.
-                let is_copying = tracked.copying_at.is_some_and(|at| now < at + ANSWER_MAX);
+                let is_copying = tracked.copying_at.is_some_and(|at| now < at + REPLICATION_ANSWER_MAX);
                 let idle = now.saturating_sub(tracked.copying_at.unwrap_or(begun).max(begun));
                 let may_return = reachable_at.is_some_and(|at| now < at + RETURN_WITHIN);
                 match outlook {

@@ -6,27 +6,23 @@
 //! members store.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::{ImageParts, Keeper, LedgerError, NameChange, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::spread::Parts;
+use dockless_peers::calls::{self, Outgoing, REPLICATION_ANSWER_MAX};
 use dockless_peers::ledger::{CHANGED_MAX, blobs_in, blobs_of, latest_changes};
 use dockless_peers::wire::{Offer, OfferedManifest, Receipt};
-use dockless_peers::{ChangesQuery, LocalReplicas as _, PeerError, post};
+use dockless_peers::{ChangesQuery, LocalReplicas as _, PeerError};
 use dockless_transport::Member;
-use http::{Request, StatusCode};
-use http_body_util::Full;
+use http::StatusCode;
+use serde::de::DeserializeOwned;
 
 use super::summary::Differences;
 use super::tracker::Confirmation;
 use super::{CONFIRMED_EVERY, COPIED_WITHIN, RETRY_MIN, Replication};
 use crate::error::ReplicationError;
-
-/// The time limit for a response. A member that is still copying says so after five seconds.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(15);
 
 /// The maximum number of manifests or names in one offer, which keeps the offer to about 300 KiB.
 pub(super) const BATCH: usize = 200;
@@ -170,7 +166,8 @@ impl Replication {
             return Ok(());
         }
         let query = ChangesQuery { parameters: &differences.parameter(), ..ChangesQuery::default() };
-        let mut changes = self.peers.changes_of(member, repository, query, ANSWER_MAX).await?.changes;
+        let mut changes =
+            self.peers.changes_of(member, repository, query, REPLICATION_ANSWER_MAX).await?.changes;
         let view = self.peers.registry.stored().view()?;
         changes.retain(|change| {
             change.target.is_none()
@@ -315,8 +312,7 @@ impl Replication {
             released: released_by(&self.peers.registry.stored().view()?, changes)?,
             parts,
         };
-        let body = self.poll(member, repository, post("/peer/v1/replicas", &offer)).await?;
-        let receipt: Receipt = serde_json::from_slice(&body).map_err(PeerError::Json)?;
+        let receipt = self.poll(member, repository, calls::OfferReplica::request(&offer)).await?;
         if receipt.is_spread {
             self.note_spread(repository);
             return Err(ReplicationError::Spread);
@@ -325,19 +321,19 @@ impl Replication {
     }
 
     /// Repeats a request while the member responds that it is still copying.
-    pub(super) async fn poll(
+    pub(super) async fn poll<R: DeserializeOwned>(
         &self,
         member: &Member,
         repository: &RepositoryName,
-        request: Request<Full<Bytes>>,
-    ) -> Result<Bytes, PeerError> {
+        request: Outgoing<R>,
+    ) -> Result<R, PeerError> {
         let clock = &self.peers.runtime.clock;
         let until = clock.monotonic() + COPIED_WITHIN;
         while clock.monotonic() < until {
-            let response = self.peers.client.delegate(&member.node, request.clone(), ANSWER_MAX).await?;
-            let (head, body) = response.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?;
-            if head.status() == StatusCode::OK {
-                return Ok(body);
+            let response = self.peers.client.ask(&member.node, request.clone()).await?;
+            let reply = response.ok_or(PeerError::Status(StatusCode::NOT_FOUND))?;
+            if reply.head.status() == StatusCode::OK {
+                return Ok(reply.json()?);
             }
             if let Some(tracked) = self.state.tracker.lock().repositories.get_mut(repository) {
                 tracked.copying_at = Some(clock.monotonic());

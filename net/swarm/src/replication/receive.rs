@@ -13,6 +13,7 @@ use bytes::Bytes;
 use dockless_meta::{NodeId, is_object_tag};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
+use dockless_peers::calls;
 use dockless_peers::ledger::blobs_in;
 use dockless_peers::wire::{Offer, OfferedManifest, Receipt};
 use dockless_peers::{LocalReplicas as _, Response};
@@ -23,7 +24,6 @@ use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
 use tokio::sync::watch;
 
-use super::offer::ANSWER_MAX;
 use super::state::{Job, JobKey};
 use super::{COPIED_WITHIN, Replication};
 use crate::error::ReplicationError;
@@ -39,15 +39,15 @@ const JOBS_MAX: usize = 128;
 const AT_ONCE: usize = 4;
 
 impl Replication {
-    /// Handles `POST /peer/v1/replicas`.
+    /// Handles [`calls::OfferReplica`].
     pub(crate) async fn on_offer(self: &Arc<Self>, sender: NodeId, body: &[u8]) -> Response {
-        let Ok(offer) = serde_json::from_slice::<Offer>(body) else {
+        let Some(offer) = calls::OfferReplica::read(body) else {
             return Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid offer");
         };
         let replication = self.clone();
         let repository = offer.repository.clone();
         let parts = offer.parts;
-        let store = async move { Ok(Response::json(&replication.store(sender, offer).await?)) };
+        let store = async move { Ok(calls::OfferReplica::respond(&replication.store(sender, offer).await?)) };
         self.run_job(JobKey::new(sender, body), repository, parts, Box::pin(store)).await
     }
 
@@ -202,11 +202,8 @@ impl Replication {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Bytes, ReplicationError> {
-        let path = format!("/peer/v1/manifest?repository={repository}&digest={digest}");
-        let response = self.peers.client.get(&sender, &path, ANSWER_MAX).await?;
-        let (_, bytes) =
-            response.filter(|(_, bytes)| is_intact(digest, bytes)).ok_or(Error::ManifestUnknown)?;
-        Ok(bytes)
+        let reply = self.peers.client.ask(&sender, calls::ReadManifest::request(repository, digest)).await?;
+        Ok(reply.filter(|reply| is_intact(digest, &reply.body)).ok_or(Error::ManifestUnknown)?.body)
     }
 
     /// Copies a manifest from the sender unless it is intact here and its lifetime needs no renewal. Returns those of

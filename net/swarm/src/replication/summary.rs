@@ -11,9 +11,10 @@ use std::sync::Arc;
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::spread::Parts;
+use dockless_peers::Response;
+use dockless_peers::calls;
 use dockless_peers::ledger::blobs_in;
 use dockless_peers::wire::Summary;
-use dockless_peers::{PeerError, Response, post};
 use dockless_transport::Member;
 use http::StatusCode;
 
@@ -113,18 +114,18 @@ impl Replication {
         // those parts.
         let own = self.checksums(repository, count.next_multiple_of(8), parts.map(|_| Parts::NONE)).await?;
         let checksums = own.sums.iter().map(|sum| format!("{sum:x}")).collect();
-        let request = post("/peer/v1/summary", &Summary { repository: repository.clone(), checksums, parts });
-        let body = self.poll(member, repository, request).await?;
-        let equal: BTreeSet<usize> = serde_json::from_slice(&body).map_err(PeerError::Json)?;
+        let request =
+            calls::CompareReplica::request(&Summary { repository: repository.clone(), checksums, parts });
+        let equal = self.poll(member, repository, request).await?;
         Ok(Differences(
             (0..own.sums.len()).map(|at| !equal.contains(&at) || own.unsettled.contains(&at)).collect(),
         ))
     }
 
-    /// Handles `POST /peer/v1/summary`: responds with the buckets that are equal here. The response confirms a replica,
-    /// so the request is refused while this node is giving up its replica.
+    /// Handles [`calls::CompareReplica`]: responds with the buckets that are equal here. The response confirms a
+    /// replica, so the request is refused while this node is giving up its replica.
     pub(crate) async fn on_summary(self: &Arc<Self>, sender: NodeId, body: &[u8]) -> Response {
-        let summary = serde_json::from_slice::<Summary>(body).ok();
+        let summary = calls::CompareReplica::read(body);
         let Some(Summary { repository, checksums, parts }) =
             summary.filter(|summary| (1..=BUCKETS_MAX).contains(&summary.checksums.len()))
         else {
@@ -138,7 +139,7 @@ impl Replication {
             let may_tell =
                 replication.peers.sharing.may_read(Some(&replication.peers.member(&sender)), &name);
             if !may_tell || replication.peers.registry.is_mirrored(&name) {
-                return Ok(Response::json(&[0; 0]));
+                return Ok(calls::CompareReplica::respond(&BTreeSet::new()));
             }
             if parts.is_some() {
                 replication.note_spread(&name);
@@ -146,7 +147,7 @@ impl Replication {
             let own = replication.checksums(&name, checksums.len(), parts).await?;
             let equal = (0..checksums.len())
                 .filter(|at| format!("{:x}", own.sums[*at]) == checksums[*at] && !own.unsettled.contains(at));
-            Ok(Response::json(&equal.collect::<Vec<_>>()))
+            Ok(calls::CompareReplica::respond(&equal.collect()))
         };
         self.run_job(JobKey::new(sender, body), repository, parts, Box::pin(compare)).await
     }

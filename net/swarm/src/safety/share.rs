@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use dockless_meta::NodeId;
 use dockless_overlay::ASKED_MAX;
+use dockless_peers::calls::{self, HEARTBEAT_EVERY};
+use dockless_peers::wire::ShareProgress;
 use dockless_peers::{JOINED_WITHIN, Request, Response};
 use dockless_runtime::{Lru, Worker};
 use dockless_transport::Member;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 
 use super::Safety;
-use crate::heartbeats::HEARTBEAT_EVERY;
 
 /// The number of new members that are remembered.
 const NEWCOMERS_MAX: usize = 256;
@@ -27,17 +27,6 @@ impl Default for Newcomers {
     fn default() -> Self {
         Self(Lru::new(NEWCOMERS_MAX))
     }
-}
-
-/// The response to `GET /peer/v1/share`.
-#[derive(Serialize, Deserialize)]
-struct ShareProgress {
-    /// The number of repositories that the responding member is still copying; `None` until it has planned them.
-    pending: Option<usize>,
-    /// One of these repositories, with its last error.
-    example: Option<String>,
-    /// The number of storage members that answer the responding member, including the one that asks.
-    members: usize,
 }
 
 /// What a new member knows about its share.
@@ -56,7 +45,7 @@ pub(crate) enum Share {
 }
 
 impl Safety {
-    /// Handles `GET /peer/v1/share`. A new member may replace a member that is away. So the replicas on members that do
+    /// Handles [`calls::ShowShare`]. A new member may replace a member that is away. So the replicas on members that do
     /// not answer now are recreated elsewhere at once.
     pub(crate) fn on_share_request(self: &Arc<Self>, member: Option<&Member>, request: &Request) -> Response {
         let instance = request.get("instance").and_then(|text| text.parse().ok());
@@ -81,7 +70,7 @@ impl Safety {
         let members =
             self.peers.connected().into_iter().filter(|other| !other.is_cache && self.peers.answers(other));
         let (pending, example) = self.replication.refilling(member);
-        Response::json(&ShareProgress {
+        calls::ShowShare::respond(&ShareProgress {
             pending: is_planned.then_some(pending),
             example,
             members: members.count(),
@@ -113,11 +102,11 @@ impl Safety {
             return Share::Unreached;
         };
         let clock = &self.peers.runtime.clock;
-        let path = format!("/peer/v1/share?instance={}", self.peers.discovery.instance());
+        let request = calls::ShowShare::request(self.peers.discovery.instance());
         let ask = |member: &Member| {
             let node = member.node;
-            let path = &path;
-            async move { self.peers.client.json::<ShareProgress>(&node, path, HEARTBEAT_EVERY).await }
+            let request = request.clone();
+            async move { self.peers.client.json(&node, request).await }
         };
         let has_settled = clock.unix_ms() > met_ms + JOINED_WITHIN.as_millis() as u64;
         let mut pending = 0;

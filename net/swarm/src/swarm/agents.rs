@@ -3,26 +3,20 @@
 //! An agent is a node that caches the images of upstream registries for its machine, and shares them with other agents.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Reference, RepositoryName};
-use dockless_peers::request;
+use dockless_peers::calls::{self, Text};
 use dockless_rest::agents::Publicity;
 use dockless_runtime::BoxFuture;
 use dockless_transport::Unreached;
 use futures_util::future::join_all;
-use http::Method;
 
 use super::Swarm;
 use crate::connection::Running;
 
 /// The maximum number of agents that are asked about one image.
 const ASKED_MAX: usize = 16;
-
-/// The time limit for an answer. It is short because a pull waits for the answers.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Why an agent is cut off from the other agents.
 #[derive(Debug, thiserror::Error)]
@@ -63,13 +57,11 @@ impl Swarm {
             let Some(running) = self.connection.running() else { return Vec::new() };
             let mut asked = agents_for(&running, repository).await;
             asked.truncate(ASKED_MAX);
-            let path = format!("/peer/v1/publicity?repository={repository}&reference={reference}");
-            // Paths are logged, so the hash goes in the body.
-            let body = Bytes::from(login.unwrap_or_default().to_owned());
-            let ask =
-                |node| running.peers.client.ask(node, request(Method::POST, &path, body.clone()), ANSWER_MAX);
+            let login = Text(login.unwrap_or_default().to_owned());
+            let request = calls::ShowPublicity::request(repository, reference, &login);
+            let ask = |node| running.peers.client.ask(node, request.clone());
             let answers = join_all(asked.iter().map(ask)).await.into_iter().flatten().flatten();
-            answers.filter_map(|(_, body)| serde_json::from_slice(&body).ok()).collect()
+            answers.filter_map(|reply| reply.json().ok()).collect()
         })
     }
 
@@ -82,12 +74,9 @@ impl Swarm {
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let Some(running) = self.connection.running() else { return };
-            let path = format!("/peer/v1/refusal?repository={repository}");
-            let body = Bytes::from(login.to_owned());
+            let request = calls::SendRefusal::request(repository, &Text(login.to_owned()));
             for agents in agents_for(&running, repository).await.chunks(ASKED_MAX) {
-                let tell = |node| {
-                    running.peers.client.ask(node, request(Method::POST, &path, body.clone()), ANSWER_MAX)
-                };
+                let tell = |node| running.peers.client.ask(node, request.clone());
                 join_all(agents.iter().map(tell)).await;
             }
         })

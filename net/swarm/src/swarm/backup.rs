@@ -4,54 +4,28 @@
 //! taking pushes.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use bytes::Bytes;
 use dockless_meta::{NodeId, View};
 use dockless_oci::RepositoryName;
 use dockless_overlay::table::MEMBERS_MAX;
-use dockless_peers::wire::{Hint, PAGE_MAX};
+use dockless_peers::calls;
+use dockless_peers::wire::{Hint, Inventory, PAGE_MAX};
 use dockless_peers::{Asked, GONE_AFTER, PeerError, Request, Response, label};
 use dockless_registry::{Error, Survey, VolumeOfMember};
 use dockless_transport::Member;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use http::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
+use http::StatusCode;
 
 use crate::connection::Running;
 
 /// The number of members that are asked at the same time.
 const ASKED_AT_ONCE: usize = 48;
 
-/// The time limit for a page of a member's inventory.
-const PAGE_WITHIN: Duration = Duration::from_secs(30);
-
 /// The maximum number of pages of one member: ten million repositories.
 const PAGES_MAX: usize = 2_000;
 
-/// The time limit for a part of a volume. For the first, the member compacts the volume's log.
-const PART_WITHIN: Duration = Duration::from_secs(600);
-
-/// The response to `GET /peer/v1/inventory`: a page of what a member has. Caches of upstream registries are left out.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Inventory {
-    /// The repositories that the asking member may read.
-    repositories: Vec<RepositoryName>,
-    /// Those with pushes that no login has protected, if the asking member has logins and this one has none.
-    pushed_without_login: Vec<RepositoryName>,
-    /// The number of further repositories and volumes, whose names the asking member may not see.
-    withheld: usize,
-    /// The names of the volumes that it may read. Only on the first page.
-    volumes: Vec<String>,
-    /// The members that this one knows, also those that are away, with their labels. Only on the first page.
-    members: Vec<(Hint, String)>,
-    /// The value of `after` for the next page.
-    next: Option<String>,
-}
-
 impl Running {
-    /// Handles `GET /peer/v1/inventory`.
+    /// Handles [`calls::ListInventory`].
     pub(super) fn answer_inventory(&self, asker: &Member, request: &Request) -> Result<Response, Error> {
         let (registry, sharing) = (&self.peers.registry, &self.peers.sharing);
         let view = registry.stored().view()?;
@@ -79,10 +53,10 @@ impl Running {
             }
             inventory.members = self.peers.discovery.select(|member| Some((Hint::of(member), label(member))));
         }
-        Ok(Response::json(&inventory))
+        Ok(calls::ListInventory::respond(&inventory))
     }
 
-    /// Handles `GET /peer/v1/volume`. A member may read a volume if it may read the repository of its snapshots.
+    /// Handles [`calls::ReadVolume`]. A member may read a volume if it may read the repository of its snapshots.
     pub(super) async fn lend_volume(&self, asker: &Member, request: &Request) -> Result<Response, Error> {
         let volumes = self.peers.registry.volumes().ok_or(Error::NameUnknown)?;
         let (name, part) = request.get("name").zip(request.get("part")).ok_or(Error::NameUnknown)?;
@@ -95,11 +69,9 @@ impl Running {
 
     /// Passes a request of this node's backup on to the member that has the volume.
     pub(super) async fn borrow_volume(&self, node: &NodeId, name: &str, part: &str) -> Response {
-        let path = format!("/peer/v1/volume?name={name}&part={part}");
-        let request = dockless_peers::request(Method::GET, &path, Bytes::new());
-        let asking = self.peers.client.delegate(node, request, PART_WITHIN);
+        let asking = self.peers.client.ask(node, calls::ReadVolume::request(name, part));
         match self.peers.unless_silent(node, Asked::Content, GONE_AFTER, asking).await {
-            Ok(Some((_, body))) => Response::Json(StatusCode::OK, body.to_vec()),
+            Ok(Some(reply)) => Response::Json(StatusCode::OK, reply.body.to_vec()),
             Ok(None) => Response::refusal(StatusCode::NOT_FOUND, "the member no longer offers it"),
             Err(error) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         }
@@ -144,14 +116,14 @@ impl Running {
 
     /// All pages of a member's inventory in one; `None` if it runs release 0.4.0, which has none.
     async fn inventory_of(&self, node: &NodeId) -> Result<Option<Inventory>, PeerError> {
-        let read = |path: String| async move {
-            let asking = self.peers.client.json::<Inventory>(node, &path, PAGE_WITHIN);
+        let read = |request| async move {
+            let asking = self.peers.client.json::<Inventory>(node, request);
             self.peers.unless_silent(node, Asked::Lookup, GONE_AFTER, asking).await
         };
-        let Some(mut all) = read("/peer/v1/inventory".to_owned()).await? else { return Ok(None) };
+        let Some(mut all) = read(calls::ListInventory::request()).await? else { return Ok(None) };
         for _ in 0..PAGES_MAX {
             let Some(after) = all.next else { return Ok(Some(all)) };
-            let Some(page) = read(format!("/peer/v1/inventory?after={after}")).await? else {
+            let Some(page) = read(calls::ListInventory::request().with("after", after)).await? else {
                 return Ok(None);
             };
             all.repositories.extend(page.repositories);

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use dockless_meta::NodeId;
+use dockless_peers::calls::Call;
 use dockless_peers::{Guest, Request, Response};
 use dockless_rest::guests::{GuestStatus, KnownMember};
 use dockless_transport::{GuestStream, Issuer, Member};
@@ -71,9 +72,17 @@ impl Swarm {
     }
 
     /// Answers a request of another guest. Returns `None` if this node is not a guest.
-    pub(crate) async fn answer_guest(&self, node: &NodeId, request: &Request) -> Option<Response> {
+    pub(crate) async fn answer_guest(
+        &self,
+        node: &NodeId,
+        call: Option<Call>,
+        request: &Request,
+    ) -> Option<Response> {
         let guest = self.connection.guest.get()?;
         let Some(running) = self.connection.running() else { return Some(Response::unknown()) };
-        Some(running.answer_guest(guest, node, request).await.unwrap_or_else(Response::unknown))
+        let Some(call) = call.filter(|call| call.declaration().is_for_guests) else {
+            return Some(Response::unknown());
+        };
+        Some(running.answer_guest(guest, node, call, request).await.unwrap_or_else(Response::unknown))
     }
 }

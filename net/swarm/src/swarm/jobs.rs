@@ -2,19 +2,14 @@
 //!
 //! A worker is a node that runs background jobs, such as sending webhooks or copying images to other registries.
 
-use std::time::Duration;
-
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
-use dockless_peers::post;
+use dockless_peers::calls::{self, Outgoing};
 use dockless_registry::jobs::{JobError, JobPeers, JobRequest, Rank, Topology, Worker, Workers};
 use dockless_runtime::async_trait;
 use serde_json::Value;
 
 use super::Swarm;
-
-/// The timeout of a request to a worker, which may wait 30 s for the receiver of a webhook.
-const REQUEST_MAX: Duration = Duration::from_secs(40);
 
 #[async_trait]
 impl JobPeers for Swarm {
@@ -46,24 +41,21 @@ impl JobPeers for Swarm {
 
     async fn request(&self, member: &str, request: JobRequest) -> Result<Value, JobError> {
         let JobRequest { kind, repository, body } = request;
-        self.send_job(member, &format!("/peer/v1/job?kind={kind}&repository={repository}"), &body).await
+        self.send_job(member, calls::AskWorker::request(&kind, &repository, &body)).await
     }
 
     async fn query(&self, member: &str, kind: &str, body: Value) -> Result<Value, JobError> {
-        self.send_job(member, &format!("/peer/v1/query?kind={kind}"), &body).await
+        self.send_job(member, calls::QueryWorker::request(kind, &body)).await
     }
 }
 
 impl Swarm {
-    async fn send_job(&self, member: &str, path: &str, body: &Value) -> Result<Value, JobError> {
+    async fn send_job(&self, member: &str, request: Outgoing<Value>) -> Result<Value, JobError> {
         let running =
             self.connection.running().ok_or_else(|| JobError::failed("this node is in no swarm"))?;
         let node = member.parse::<NodeId>().map_err(JobError::failed)?;
-        let request = post(path, body);
-        let answer =
-            running.peers.until_stopped(running.peers.client.delegate(&node, request, REQUEST_MAX)).await;
+        let answer = running.peers.until_stopped(running.peers.client.ask(&node, request)).await;
         let answer = answer.ok_or_else(|| JobError::failed("this node is reconnecting to its swarm"))?;
-        let (_, body) = answer.map_err(JobError::failed)?.ok_or(JobError::Refused)?;
-        serde_json::from_slice(&body).map_err(JobError::failed)
+        answer.map_err(JobError::failed)?.ok_or(JobError::Refused)?.json().map_err(JobError::failed)
     }
 }

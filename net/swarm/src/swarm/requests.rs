@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use dockless_meta::{NodeId, View};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_peers::wire::{FetchRequest, Names, PAGE_MAX, TicketRequest};
+use dockless_peers::calls::{self, Call, Description, Permission};
+use dockless_peers::wire::{Names, PAGE_MAX};
 use dockless_peers::{Request, Response};
 use dockless_registry::{Error, Principal, RequestContext};
 use dockless_runtime::BoxFuture;
@@ -17,12 +18,16 @@ use crate::replication::Differences;
 use crate::rotation::{ROTATION_DELAY, is_overdue};
 use crate::tombstones;
 
+/// The message for a member whose permissions are still unknown.
+const UNDESCRIBED: &str = "this node does not know the member yet";
+
 impl Swarm {
     /// Handles a request of another member.
     pub fn answer<'a>(self: &'a Arc<Self>, node: &'a NodeId, request: Request) -> BoxFuture<'a, Response> {
         Box::pin(async move {
+            let call = Call::find(&request.method, &request.path);
             // If this node is a guest (it pulls from a swarm without being a member), it has its own handler.
-            if let Some(response) = self.answer_guest(node, &request).await {
+            if let Some(response) = self.answer_guest(node, call, &request).await {
                 return response;
             }
             // A starting node first asks the members who is excluded, and may switch to a new secret as a result.
@@ -31,7 +36,7 @@ impl Swarm {
             {
                 return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, "this node has a new secret now");
             }
-            if request.path == "rotate" && request.method == Method::POST {
+            if call == Some(Call::Rotate) {
                 return self.on_rotation(node, &request);
             }
             let Some(running) = self.connection.running() else {
@@ -40,45 +45,28 @@ impl Swarm {
             running.peers.statuses.note_heard(node);
             running.peers.heard(node);
             running.peers.discovery.touch(node);
-            if let Some(path) = request.path.strip_prefix("accounts/")
-                && request.method == Method::POST
+            if let Some(call) = call
+                && call.declaration().permission == Permission::Accounts
             {
                 drop(running);
-                return Box::pin(self.merges.answer_accounts(node, path, &request)).await;
+                return Box::pin(self.merges.answer_accounts(node, call, &request)).await;
             }
-            if request.path == "upload" && request.method == Method::GET {
+            if call == Some(Call::ShowUpload) {
                 return self.connection.uploads.on_status_request(&running.peers, node, &request).await;
             }
             let mut member = running.peers.discovery.member(node);
-            // Wait until the member has described itself. Its permissions depend on the description, so private
-            // content would otherwise look absent to a member that has just connected.
-            let needs_description = running.peers.sharing.has_accounts()
-                && matches!(
-                    request.path.as_str(),
-                    "changes"
-                        | "deletions"
-                        | "linked"
-                        | "links"
-                        | "manifests"
-                        | "replicas"
-                        | "summary"
-                        | "attempt"
-                        | "tombstones"
-                        | "vote"
-                );
-            let is_for_backup = matches!(request.path.as_str(), "inventory" | "volume");
-            if (needs_description || is_for_backup)
-                && member.as_ref().is_none_or(|member| !member.has_description())
-            {
+            let needs_description = match call.map(|call| call.declaration().description) {
+                Some(Description::Needed) => true,
+                Some(Description::NeededIfPrivate) => running.peers.sharing.has_accounts(),
+                Some(Description::Optional) | None => false,
+            };
+            if needs_description && member.as_ref().is_none_or(|member| !member.has_description()) {
                 member = running.peers.discovery.reach(node).await;
                 if member.is_none() {
-                    return Response::refusal(
-                        StatusCode::SERVICE_UNAVAILABLE,
-                        "this node does not know the member yet",
-                    );
+                    return Response::refusal(StatusCode::SERVICE_UNAVAILABLE, UNDESCRIBED);
                 }
             }
-            let answered = running.answer(member.as_ref(), node, &request).await;
+            let answered = running.answer(member.as_ref(), node, call, &request).await;
             answered.unwrap_or_else(|error| match error {
                 Error::Unavailable(message) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &message),
                 _ => Response::unknown(),
@@ -86,12 +74,12 @@ impl Swarm {
         })
     }
 
-    /// Handles `POST /peer/v1/rotate`. The request has a new secret for the swarm, and the response says whether this
+    /// Handles [`calls::Rotate`]. The request has a new secret for the swarm, and the response says whether this
     /// node accepts it.
     fn on_rotation(self: &Arc<Self>, node: &NodeId, request: &Request) -> Response {
-        let Ok(rotation) = serde_json::from_slice(&request.body) else { return Response::unknown() };
+        let Some(rotation) = calls::Rotate::read(&request.body) else { return Response::unknown() };
         if self.connection.running().is_some_and(|running| is_overdue(&running.peers, node, &rotation)) {
-            return Response::json(&false);
+            return calls::Rotate::respond(&false);
         }
         let swarm = self.clone();
         let sender = *node;
@@ -100,7 +88,7 @@ impl Swarm {
                 tracing::warn!(%error, "switching to the new secret of the swarm failed; check `dockless swarm status`, and join with the current token");
             }
         });
-        Response::json(&true)
+        calls::Rotate::respond(&true)
     }
 
     /// Whether another member may read a repository.
@@ -114,168 +102,198 @@ impl Swarm {
 }
 
 impl Running {
+    /// Checks the declared permission of a call. `is_reader` says whether the member may read the repository in the
+    /// query.
+    async fn authorize(
+        &self,
+        member: Option<&Member>,
+        node: &NodeId,
+        call: Call,
+        request: &Request,
+        is_reader: bool,
+    ) -> Result<(), Error> {
+        let sharing = &self.peers.sharing;
+        let is_trusted = || match member {
+            Some(member) if member.has_description() => Ok(sharing.trusts_names_of(member)),
+            _ => Err(Error::Unavailable(UNDESCRIBED.to_owned())),
+        };
+        let is_permitted = match call.declaration().permission {
+            Permission::Member | Permission::Filtered => true,
+            Permission::Reader => is_reader,
+            Permission::KnownOrReader => member.is_some() || is_reader,
+            Permission::ReaderInBody => {
+                let repository = request.repository_in_body().ok_or(Error::NameUnknown)?;
+                // The other calls of this kind return no content.
+                if call == Call::ReadLayerPart {
+                    self.peers.registry.check_visibility(&repository, None).await;
+                }
+                sharing.may_read(member, &repository)
+            }
+            Permission::Writer => {
+                is_reader
+                    && request.repository().is_some_and(|repository| {
+                        let member = self.peers.member(node);
+                        sharing.trusts_names_of(&member) && !sharing.excludes(&member, &repository)
+                    })
+            }
+            Permission::Trusted => is_trusted()?,
+            Permission::TrustedReader => is_trusted()? && is_reader,
+            Permission::TrustedSharer => {
+                is_trusted()?
+                    && sharing.shares_accounts
+                    && member.is_some_and(|member| member.shares_accounts)
+            }
+            // A node that serves these calls has answered them before.
+            Permission::Accounts | Permission::Agent | Permission::Guest => false,
+        };
+        if is_permitted { Ok(()) } else { Err(Error::NameUnknown) }
+    }
+
     async fn answer(
         self: &Arc<Self>,
         member: Option<&Member>,
         node: &NodeId,
+        call: Option<Call>,
         request: &Request,
     ) -> Result<Response, Error> {
-        let is_read = request.method == Method::GET || request.method == Method::HEAD;
-        let is_post = request.method == Method::POST;
         if let Some(repository) = request.repository() {
             self.peers.registry.check_visibility(&repository, None).await;
         }
+        let call = call.ok_or(Error::NameUnknown)?;
         // The repository of the request, if the member may read it.
         let readable = request.repository().filter(|name| self.peers.sharing.may_read(member, name));
-        match request.path.as_str() {
-            "changes" if is_read => match readable {
-                Some(repository) => {
-                    Box::pin(self.names.compare_before_answering(&repository)).await;
-                    // Tags and digests are grouped into buckets. The member may ask only for those that differ.
-                    let buckets = request.get("buckets").and_then(Differences::parse);
-                    let is_wanted =
-                        |name: &Reference| buckets.as_ref().is_none_or(|buckets| buckets.contains(name));
-                    self.names.on_changes_request(node, &repository, request, is_wanted)
+        self.authorize(member, node, call, request, readable.is_some()).await?;
+        let repository = || readable.as_ref().ok_or(Error::NameUnknown);
+        let done_if = |is_done| if is_done { Response::done() } else { Response::unknown() };
+        let body = &request.body;
+        match call {
+            Call::SendHeartbeat => Ok(match calls::SendHeartbeat::read(body) {
+                Some(heartbeat) => {
+                    calls::SendHeartbeat::respond(&self.heartbeats.on_heartbeat(node, &heartbeat))
                 }
-                None => Err(Error::NameUnknown),
-            },
-            "manifests" if is_read => match readable {
-                Some(repository) => {
-                    let view = self.peers.registry.stored().view()?;
-                    // Expired manifests are left out, unless the member asks for `all`.
-                    let is_offered = |digest: &Digest| {
-                        Ok(request.get("all").is_some()
-                            || self.replication.offer_of(&view, &repository, digest)?.is_some())
-                    };
-                    list_manifests(&view, &repository, request, is_offered)
-                }
-                None => Err(Error::NameUnknown),
-            },
-            // The digests of the blobs in the repository.
-            "linked" if is_read => {
-                let blobs = self
-                    .peers
-                    .registry
-                    .stored()
-                    .view()?
-                    .blobs_of(&readable.ok_or(Error::NameUnknown)?, PAGE_MAX)?;
-                Ok(Response::json(&Names {
-                    names: blobs.iter().map(ToString::to_string).collect(),
-                    ..Names::default()
-                }))
+                None => Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid heartbeat"),
+            }),
+            Call::Leave => {
+                self.peers.note_departure(*node);
+                Ok(Response::done())
             }
-            // When the images were last used, for retention rules.
-            "uses" if member.is_some() || readable.is_some() => self.answer_uses(readable, request).await,
-            "links" if is_read => self.names.on_links_request(member, request).await,
-            "deletions" if is_post => {
-                self.names.on_deletions(node, &readable.ok_or(Error::NameUnknown)?, &request.body).await
+            Call::SendDepartures => {
+                self.peers.merge_departures(&calls::SendDepartures::read(body).ok_or(Error::NameUnknown)?);
+                Ok(Response::done())
             }
-            "roll" if is_read => Ok(tombstones::on_roll_request(&self.peers)),
-            "tombstones" if is_post => {
+            Call::ListMembers => Ok(tombstones::on_roll_request(&self.peers)),
+            Call::ShowShare => Ok(self.safety.on_share_request(member, request)),
+
+            Call::ListChanges => {
+                let repository = repository()?;
+                Box::pin(self.names.compare_before_answering(repository)).await;
+                // Tags and digests are grouped into buckets. The member may ask only for those that differ.
+                let buckets = request.get("buckets").and_then(Differences::parse);
+                let is_wanted =
+                    |name: &Reference| buckets.as_ref().is_none_or(|buckets| buckets.contains(name));
+                self.names.on_changes_request(node, repository, request, is_wanted)
+            }
+            Call::ListManifests => {
+                let repository = repository()?;
+                let view = self.peers.registry.stored().view()?;
+                // Expired manifests are left out, unless the member asks for `all`.
+                let is_offered = |digest: &Digest| {
+                    Ok(request.get("all").is_some()
+                        || self.replication.offer_of(&view, repository, digest)?.is_some())
+                };
+                list_manifests(&view, repository, request, is_offered)
+            }
+            Call::ListBlobs => {
+                let blobs = self.peers.registry.stored().view()?.blobs_of(repository()?, PAGE_MAX)?;
+                let names = blobs.iter().map(ToString::to_string).collect();
+                Ok(calls::ListBlobs::respond(&Names { names, ..Names::default() }))
+            }
+            Call::ListLinks => self.names.on_links_request(member, request).await,
+            Call::ListRepositories => self.shared_repositories(member, request).await,
+            Call::ListEngineTags => self.engine_tags(repository()?).await,
+            Call::ShowBuilds => self.builds.on_request(repository()?, request).await,
+            Call::SendDeletions => self.names.on_deletions(node, repository()?, body).await,
+            Call::SendTombstones => {
                 let sender = self.peers.member(node);
                 Ok(Box::pin(tombstones::on_tombstones(&self.peers, &sender, readable.as_ref(), request))
                     .await)
             }
-            "vote" | "attempt" => {
-                let repository = readable.ok_or(Error::NameUnknown)?;
-                Ok(Box::pin(self.majority.answer(&self.peers.member(node), &repository, request)).await)
+            Call::Withdraw => {
+                self.names.on_withdrawal(*node, &calls::Withdraw::read(body).ok_or(Error::NameUnknown)?);
+                Ok(Response::done())
             }
-            "engine-tags" if is_read => match readable {
-                Some(repository) => self.engine_tags(&repository).await,
-                None => Err(Error::NameUnknown),
-            },
-            "builds" if is_read => {
-                self.builds.on_request(&readable.ok_or(Error::NameUnknown)?, request).await
+            Call::HandOverClaims => {
+                let claims = calls::HandOverClaims::read(body).ok_or(Error::NameUnknown)?;
+                self.locator.inherit_claims(member, claims);
+                Ok(Response::done())
             }
-            "upstream-manifest" if is_read => {
-                Box::pin(
-                    self.downloader.answer_upstream_manifest(&readable.ok_or(Error::NameUnknown)?, request),
-                )
-                .await
+            Call::Vote | Call::EndAttempt | Call::ShowAttempt => {
+                Ok(Box::pin(self.majority.answer(node, call, repository()?, request)).await)
             }
-            // Whether this node has any manifest of the repository.
-            "holds" if is_read => match readable {
-                Some(repository)
-                    if !self.peers.registry.stored().view()?.manifests(&repository, None, 1)?.is_empty() =>
-                {
-                    Ok(Response::json(&true))
-                }
-                _ => Ok(Response::unknown()),
-            },
-            path if is_read && path.starts_with("has/") => match Reference::parse(&path["has/".len()..]) {
-                Ok(name) if self.peers.sharing.has(member, &name)? => Ok(Response::json(&true)),
-                _ => Ok(Response::unknown()),
-            },
-            // A new member asks whether it has received all replicas that it should hold.
-            "share" if is_read => Ok(self.safety.on_share_request(member, request)),
-            "inventory" if is_read => self.answer_inventory(member.ok_or(Error::NameUnknown)?, request),
-            "volume" if is_read => {
-                Box::pin(self.lend_volume(member.ok_or(Error::NameUnknown)?, request)).await
+
+            Call::FetchManifest => {
+                Box::pin(self.downloader.answer_upstream_manifest(repository()?, request)).await
             }
-            "progress" if is_read => self.answer_progress(member, request),
-            "repositories" if is_read => self.shared_repositories(member, request).await,
-            "replicas" if is_post => Ok(self.replication.on_offer(*node, &request.body).await),
-            // Unlike a pull, this does not count as a use of the manifest.
-            "manifest" if is_read => {
+            Call::HasWholeImage => self.downloader.answer_whole_image(repository()?, request).await,
+            Call::HasBlob | Call::ReadBlob => {
+                let digest = Digest::parse(request.path_argument()).map_err(|_| Error::BlobUnknown)?;
+                self.blob(member, readable, digest, request).await
+            }
+            Call::ReadLayerPart => self.downloader.answer_layer_part(member, body).await,
+            Call::ChooseDeltaSender => self.downloader.answer_delta_sender(member, body),
+            Call::TakeTicket => {
+                let asked = calls::TakeTicket::read(body).ok_or(Error::NameUnknown)?;
+                let ticket = self.pieces.queues.answer(*node, &asked.repository).ok_or(Error::NameUnknown)?;
+                Ok(calls::TakeTicket::respond(&ticket))
+            }
+            Call::ElectFetcher => Ok(self.pieces.election.on_request(*node, request)),
+            Call::FetchBlob => {
+                let asked = calls::FetchBlob::read(body).ok_or(Error::NameUnknown)?;
+                Ok(done_if(self.pieces.fetch_for(member, asked).await))
+            }
+
+            Call::CompareReplica => Ok(self.replication.on_summary(*node, body).await),
+            Call::OfferReplica => Ok(self.replication.on_offer(*node, body).await),
+            Call::ReadManifest => {
                 let digest = request.get("digest").and_then(|digest| Digest::parse(digest).ok());
-                let (repository, digest) = readable.zip(digest).ok_or(Error::ManifestUnknown)?;
-                let record = self.peers.registry.stored().view()?.manifest_record(&repository, &digest)?;
+                let digest = digest.ok_or(Error::ManifestUnknown)?;
+                let record = self.peers.registry.stored().view()?.manifest_record(repository()?, &digest)?;
                 Ok(Response::Json(StatusCode::OK, record.ok_or(Error::ManifestUnknown)?.bytes.to_vec()))
             }
-            "whole-image" if is_read => {
-                self.downloader.answer_whole_image(&readable.ok_or(Error::NameUnknown)?, request).await
+            Call::ListUses | Call::SendUses => self.answer_uses(call, readable, request).await,
+
+            Call::HasDigest => {
+                let name = Reference::parse(request.path_argument()).map_err(|_| Error::NameUnknown)?;
+                Ok(done_if(self.peers.sharing.has(member, &name)?))
             }
-            "heartbeat" if is_post => Ok(match serde_json::from_slice(&request.body) {
-                Ok(heartbeat) => Response::json(&self.heartbeats.on_heartbeat(node, &heartbeat)),
-                Err(_) => Response::refusal(StatusCode::BAD_REQUEST, "this is not a valid heartbeat"),
-            }),
-            "layer-part" if is_post => self.downloader.answer_layer_part(member, &request.body).await,
-            "delta-sender" if is_post => self.downloader.answer_delta_sender(member, &request.body),
-            "summary" if is_post => Ok(self.replication.on_summary(*node, &request.body).await),
-            // The member hands over its records (claims) of which nodes have which repositories.
-            "directory" if is_post => {
-                let claims = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
-                self.locator.inherit_claims(member, claims);
-                Ok(Response::json(&true))
+            Call::HasRepository => {
+                let manifests = self.peers.registry.stored().view()?.manifests(repository()?, None, 1)?;
+                Ok(done_if(!manifests.is_empty()))
             }
-            "jobs" | "job" | "query" if is_post => Ok(self.jobs.answer(member, readable, request).await),
-            "leave" if is_post => {
-                self.peers.note_departure(*node);
-                Ok(Response::json(&true))
-            }
-            "departures" if is_post => {
-                let departed = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
-                self.peers.merge_departures(&departed);
-                Ok(Response::json(&true))
-            }
-            "withdrawal" if is_post => {
-                let withdrawal = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
-                self.names.on_withdrawal(*node, &withdrawal);
-                Ok(Response::json(&true))
-            }
-            // The member asks for the last place in the chain of nodes that pull from a repository.
-            "ticket" if is_post => {
-                let asked = serde_json::from_slice::<TicketRequest>(&request.body).ok();
-                let asked = asked.filter(|asked| self.peers.sharing.may_read(member, &asked.repository));
-                let ticket = asked.and_then(|asked| self.pieces.queues.answer(*node, &asked.repository));
-                Ok(ticket.map_or_else(Response::unknown, |ticket| Response::json(&ticket)))
-            }
-            "fetcher" if is_post => Ok(self.pieces.election.on_request(*node, request)),
-            "fetch" if is_post => {
-                let context = serde_json::from_slice::<FetchRequest>(&request.body).ok();
-                let context =
-                    context.filter(|context| self.peers.sharing.may_read(member, &context.repository));
-                let begun = match context {
-                    Some(context) => self.pieces.fetch_for(member, context).await,
-                    None => false,
-                };
-                Ok(if begun { Response::json(&true) } else { Response::unknown() })
-            }
-            path if is_read => match path.strip_prefix("blobs/").and_then(|text| Digest::parse(text).ok()) {
-                Some(digest) => self.blob(member, readable, digest, request).await,
-                None => Ok(Response::unknown()),
-            },
-            _ => Ok(Response::unknown()),
+            Call::ShowProgress => self.answer_progress(member, request),
+            Call::ListInventory => self.answer_inventory(member.ok_or(Error::NameUnknown)?, request),
+            Call::ReadVolume => Box::pin(self.lend_volume(member.ok_or(Error::NameUnknown)?, request)).await,
+
+            Call::ExchangeOffers => Ok(self.jobs.on_offers(*node, body)),
+            Call::AskWorker => Ok(self.jobs.on_request(node, Some(repository()?.clone()), request).await),
+            Call::QueryWorker => Ok(self.jobs.on_request(node, None, request).await),
+
+            // Any response shows that this node is alive.
+            Call::Probe => Ok(Response::unknown()),
+            // `Swarm::answer`, the agent, or the server of `/v2/` answers these.
+            Call::Rotate
+            | Call::ShowUpload
+            | Call::ShowPermit
+            | Call::SendAccounts
+            | Call::ListAccounts
+            | Call::ShowOwnAccounts
+            | Call::ForecastMerge
+            | Call::MergeAccounts
+            | Call::ShowPublicity
+            | Call::SendRefusal
+            | Call::PullManifest
+            | Call::ListReferrers
+            | Call::ReadDelta => Ok(Response::unknown()),
         }
     }
 
@@ -286,7 +304,7 @@ impl Running {
             let tags = engine.tags(&RequestContext::anonymous(repository)).await.ok().flatten();
             names.extend(tags.unwrap_or_default().iter().map(ToString::to_string));
         }
-        Ok(Response::json(&Names { names, ..Names::default() }))
+        Ok(calls::ListEngineTags::respond(&Names { names, ..Names::default() }))
     }
 
     /// A page of the repositories in the registry, merged with those shared from container engines or from another
@@ -310,7 +328,7 @@ impl Running {
         page.dedup();
         let names =
             page.iter().filter(|name| self.peers.sharing.may_read(member, name)).map(ToString::to_string);
-        Ok(Response::json(&Names {
+        Ok(calls::ListRepositories::respond(&Names {
             names: names.collect(),
             next,
             surroundings: Some(self.peers.surroundings()),
@@ -345,7 +363,7 @@ impl Running {
     }
 }
 
-/// Handles `GET /peer/v1/manifests`: a page of the manifests that need replicas.
+/// Handles [`calls::ListManifests`]: a page of the manifests that need replicas.
 fn list_manifests(
     view: &View,
     repository: &RepositoryName,
@@ -361,5 +379,5 @@ fn list_manifests(
             names.push(digest.to_string());
         }
     }
-    Ok(Response::json(&Names { names, next, surroundings: None }))
+    Ok(calls::ListManifests::respond(&Names { names, next, surroundings: None }))
 }

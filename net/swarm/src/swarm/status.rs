@@ -1,6 +1,7 @@
 //! The admin API for the swarm of a node: JSON below `/admin/v1/swarm`.
 
 use dockless_oci::{Digest, RepositoryName};
+use dockless_peers::calls::{self, Done, Outgoing};
 use dockless_peers::{LISTED_MAX, Response};
 use dockless_registry::{Caller, ListOf, Page, SearchTerms, TagConflict};
 use dockless_rest::nodes::{
@@ -350,7 +351,7 @@ impl Running {
                 || view.manifest_holders(digest, 1).is_ok_and(|holders| !holders.is_empty())
         });
         // Members announce repositories, not digests, so all reachable members are asked.
-        self.providers(is_here, &self.peers.connected(), &format!("/peer/v1/has/{digest}")).await
+        self.providers(is_here, &self.peers.connected(), calls::HasDigest::request(digest)).await
     }
 
     /// The members that have content of a repository.
@@ -364,18 +365,17 @@ impl Running {
         let mut others = self.peers.connected();
         others.retain(|other| other.connected && holders.iter().all(|holder| holder.node != other.node));
         holders.extend(others);
-        self.providers(is_here, &holders, &format!("/peer/v1/holds?repository={repository}")).await
+        self.providers(is_here, &holders, calls::HasRepository::request(repository)).await
     }
 
-    /// Requests `path` from each member, and lists those that have the content. This node comes first if `is_here`.
-    async fn providers(&self, is_here: bool, members: &[Member], path: &str) -> Providers {
+    /// Sends `request` to each member, and lists those that have the content. This node comes first if `is_here`.
+    async fn providers(&self, is_here: bool, members: &[Member], request: Outgoing<Done>) -> Providers {
         let mut providers = Vec::new();
         if is_here {
             let name = self.peers.sharing.settings.name.clone();
             providers.push(Provider::Node { id: self.peers.discovery.id().to_string(), name, own: true });
         }
-        let limit = std::time::Duration::from_secs(2);
-        let asking = members.iter().map(|member| self.peers.client.get(&member.node, path, limit));
+        let asking = members.iter().map(|member| self.peers.client.ask(&member.node, request.clone()));
         let answers = futures_util::future::join_all(asking).await;
         for (asked, answer) in members.iter().zip(answers) {
             if matches!(answer, Ok(Some(_))) {

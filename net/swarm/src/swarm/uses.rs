@@ -1,4 +1,4 @@
-//! Exchanges *uses* between the members over `/peer/v1/uses`. A use is the time at which an image was last used, for
+//! Exchanges *uses* between the members. A use is the time at which an image was last used, for
 //! example by a pull. Retention rules need the uses on all members before they delete an image.
 
 use std::collections::HashSet;
@@ -6,19 +6,16 @@ use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
-use dockless_peers::{Request, Response, label, post};
+use dockless_peers::calls::{self, Call};
+use dockless_peers::{Request, Response, label};
 use dockless_registry::Error;
 use dockless_registry::gc::uses::{UsePeers, Uses, UsesUnavailable};
 use dockless_runtime::{Lru, async_trait, timeout};
 use dockless_transport::Member;
 use futures_util::future::join_all;
-use http::Method;
 
 use super::Swarm;
 use crate::connection::Running;
-
-/// How long a member may take to list the uses in a large repository.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// The time limit for a leaving node to pass on its uses. A silent member must not keep it from leaving.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(15);
@@ -47,10 +44,6 @@ impl Default for UseReports {
     fn default() -> Self {
         Self(Lru::new(REPORTS_MAX))
     }
-}
-
-fn path(repository: &RepositoryName) -> String {
-    format!("/peer/v1/uses?repository={repository}")
 }
 
 #[async_trait]
@@ -112,16 +105,17 @@ impl Running {
     /// 404 would count as a missing report.
     pub(crate) async fn answer_uses(
         &self,
+        call: Call,
         readable: Option<RepositoryName>,
         request: &Request,
     ) -> Result<Response, Error> {
-        let Some(repository) = readable else { return Ok(Response::json(&self.no_uses_since(0))) };
-        if request.method != Method::POST {
-            return Ok(Response::json(&self.peers.registry.retention().uses(&repository).await?));
+        let Some(repository) = readable else { return Ok(calls::ListUses::respond(&self.no_uses_since(0))) };
+        if call == Call::ListUses {
+            return Ok(calls::ListUses::respond(&self.peers.registry.retention().uses(&repository).await?));
         }
-        let uses = serde_json::from_slice(&request.body).map_err(|_| Error::NameUnknown)?;
+        let uses = calls::SendUses::read(&request.body).ok_or(Error::NameUnknown)?;
         self.peers.registry.retention().merge_uses(&repository, uses).await?;
-        Ok(Response::json(&true))
+        Ok(Response::done())
     }
 
     /// Passes on all uses that this node knows, before it leaves.
@@ -162,8 +156,8 @@ impl Running {
         // Send at least one request, even without manifests, because it also carries `unknown_until_ms`.
         for first in (0..uses.manifests.len().max(1)).step_by(ANNOUNCED_MAX) {
             let manifests = uses.manifests[first..].iter().take(ANNOUNCED_MAX).cloned().collect();
-            let request = post(&path(repository), &Uses { manifests, ..*uses });
-            if let Err(error) = self.peers.client.ask(node, request, ANSWER_MAX).await {
+            let request = calls::SendUses::request(repository, &Uses { manifests, ..*uses });
+            if let Err(error) = self.peers.client.ask(node, request).await {
                 tracing::debug!(%repository, member = ?node, %error, "sending the times of pulls to a member failed; it requests them before it deletes anything");
                 return;
             }
@@ -183,7 +177,7 @@ impl Running {
         } else if has_failed {
             None
         } else {
-            self.peers.client.json(&member.node, &path(repository), ANSWER_MAX).await.ok().flatten()
+            self.peers.client.json(&member.node, calls::ListUses::request(repository)).await.ok().flatten()
         };
         let Some(uses) = uses else { return false };
         self.peers.registry.retention().merge_uses(repository, uses).await.is_ok()
