@@ -13,6 +13,7 @@ use dockless_meta::NodeId;
 use dockless_runtime::metric::{Counter, Family};
 use dockless_runtime::{Runtime, timeout};
 use dockless_transport::{Discovery, PeerStream};
+use futures_util::future::join_all;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
@@ -69,6 +70,14 @@ pub enum PeerError {
     Reported(String),
     #[error("guests do not send this request")]
     NotForGuests,
+}
+
+/// The result of one request to many members, in the order of the members. Those that responded with 404 are in
+/// neither list.
+pub struct Replies<R> {
+    pub answered: Vec<(NodeId, Reply<R>)>,
+    /// The members that did not respond in time, or responded with an error.
+    pub silent: Vec<(NodeId, PeerError)>,
 }
 
 /// Connections without a request, by member, each with the time of its last use.
@@ -261,6 +270,23 @@ impl MemberClient {
     ) -> Result<Option<R>, PeerError> {
         let Some((_, body)) = self.exchange(node, &request.untyped).await? else { return Ok(None) };
         Ok(Some(serde_json::from_slice(&body)?))
+    }
+
+    /// Sends a request to all `nodes` at once, and waits for each of them until the time limit.
+    pub async fn ask_all<R>(&self, nodes: &[NodeId], request: Outgoing<R>) -> Replies<R> {
+        let mut replies = Replies { answered: Vec::new(), silent: Vec::new() };
+        for (node, answer) in nodes.iter().zip(self.exchange_with_all(nodes, &request.untyped).await) {
+            match answer {
+                Ok(Some(response)) => replies.answered.push((*node, Reply::new(response))),
+                Ok(None) => {}
+                Err(error) => replies.silent.push((*node, error)),
+            }
+        }
+        replies
+    }
+
+    async fn exchange_with_all(&self, nodes: &[NodeId], request: &Untyped) -> Vec<Answer> {
+        join_all(nodes.iter().map(|node| self.exchange(node, request))).await
     }
 
     async fn exchange(&self, node: &NodeId, request: &Untyped) -> Answer {

@@ -23,7 +23,7 @@ mod state;
 pub mod wire;
 
 pub use calls::{GUEST_ANSWER_MAX, LOOKUP_ANSWER_MAX};
-pub use client::{MemberClient, PeerError, Sent};
+pub use client::{MemberClient, PeerError, Replies, Sent};
 pub use expiring::ExpiringStream;
 pub use generation::{Generation, Relation, Step};
 pub use join_state::{JoinRecord, JoinState, Uncompared};
@@ -46,7 +46,7 @@ pub use peers::redial::Redials;
 pub use peers::senders::RecentSenders;
 pub use peers::stamps::Stamps;
 pub use peers::status::{JOINED_WITHIN, NodeStatuses};
-pub use peers::{Peers, Received, label};
+pub use peers::{Peers, Received, ids, label};
 pub use sessions::Sessions;
 pub use settings::{Private, Role, Settings};
 pub use sharing::Sharing;

@@ -173,6 +173,11 @@ impl Peers {
     }
 }
 
+/// The ids of members.
+pub fn ids(members: &[Member]) -> Vec<NodeId> {
+    members.iter().map(|member| member.node).collect()
+}
+
 /// The name of a member in logs and lists.
 pub fn label(member: &Member) -> String {
     let id = member.node.to_string();

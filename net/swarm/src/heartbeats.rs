@@ -12,7 +12,7 @@ use dockless_accounts::SharedAccounts;
 use dockless_meta::NodeId;
 use dockless_peers::calls::{self, HEARTBEAT_EVERY, Outgoing};
 use dockless_peers::wire::{Heartbeat, HeartbeatReply};
-use dockless_peers::{PeerError, Peers};
+use dockless_peers::{PeerError, Peers, ids};
 use dockless_runtime::Lru;
 use dockless_runtime::UnixTime;
 use dockless_transport::Member;
@@ -84,24 +84,15 @@ impl Heartbeats {
 
     /// Tells the connected members that this node leaves. They pass the news on to the other members.
     pub(crate) async fn announce_departure(&self) {
-        let members = self.heartbeat_receivers();
-        join_all(
-            members.iter().map(|member| self.peers.client.ask(&member.node, calls::Leave::request(&()))),
-        )
-        .await;
+        self.peers.client.ask_all(&ids(&self.heartbeat_receivers()), calls::Leave::request(&())).await;
     }
 
     /// Tells the connected members who has left, so that the news does not depend on this node's next heartbeats.
     pub(crate) async fn spread_departures(&self) {
-        let members = self.heartbeat_receivers();
-        let departed = self.peers.departures.departed();
-        let tell = |member: &Member| {
-            let node = member.node;
-            let request = calls::SendDepartures::request(&departed);
-            async move { self.peers.client.ask(&node, request).await }
-        };
+        let receivers = ids(&self.heartbeat_receivers());
+        let request = calls::SendDepartures::request(&self.peers.departures.departed());
         // Members that do not answer learn of the departures from a heartbeat.
-        join_all(members.iter().map(tell)).await;
+        self.peers.client.ask_all(&receivers, request).await;
     }
 
     pub(crate) fn on_heartbeat(&self, node: &NodeId, heartbeat: &Heartbeat) -> HeartbeatReply {

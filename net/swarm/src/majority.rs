@@ -413,9 +413,9 @@ impl Majority {
         let Ok(Some(ended)) = self.end_of(&repository, &tag, id) else { return };
         let request = calls::EndAttempt::request(&repository, &ended);
         let own = self.peers.discovery.id();
-        let others = voters.iter().filter(|voter| **voter != own);
-        let telling = Vec::from_iter(others.map(|voter| self.peers.client.ask(voter, request.clone())));
-        let _ = tokio::join!(self.release(&own, &repository, ended), join_all(telling));
+        let others = Vec::from_iter(voters.into_iter().filter(|voter| *voter != own));
+        let _ =
+            tokio::join!(self.release(&own, &repository, ended), self.peers.client.ask_all(&others, request));
     }
 }
 

@@ -16,7 +16,6 @@ use dockless_peers::calls;
 use dockless_peers::wire::{Gossip, Rotation};
 use dockless_peers::{Peers, State, fingerprint, label};
 use dockless_transport::Member;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::Token;
@@ -97,12 +96,14 @@ pub(crate) async fn spread_rotation(
         generation: Some(generation.clone()),
     };
     let passed = Rotation { token, members: vouched.clone(), gossip };
-    let telling = known.iter().map(|member| peers.client.ask(&member.node, calls::Rotate::request(&passed)));
-    for (member, answer) in known.iter().zip(join_all(telling).await) {
-        // Only the origin of the rotation warns. On later hops, failures are normal: many members already have the new
-        // secret and refuse the old one.
-        if is_origin && let Err(error) = answer {
-            tracing::warn!(member = %label(member), %error, "sending the new secret to a member failed; it can fetch it when it reconnects");
+    let receivers = Vec::from_iter(known.iter().map(|member| member.node));
+    let replies = peers.client.ask_all(&receivers, calls::Rotate::request(&passed)).await;
+    // Only the origin of the rotation warns. On later hops, failures are normal: many members already have the new
+    // secret and refuse the old one.
+    if is_origin {
+        for (node, error) in replies.silent {
+            let member = known.iter().find(|member| member.node == node).map(label).unwrap_or_default();
+            tracing::warn!(%member, %error, "sending the new secret to a member failed; it can fetch it when it reconnects");
         }
     }
     members.extend(vouched);

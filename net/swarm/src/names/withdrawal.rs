@@ -10,7 +10,6 @@ use dockless_meta::{NodeId, Stamp};
 use dockless_oci::{Reference, RepositoryName};
 use dockless_peers::calls;
 use dockless_peers::wire::Withdrawal;
-use futures_util::future::join_all;
 
 use super::NameResolver;
 
@@ -60,11 +59,11 @@ impl Drop for OwnAnnouncement {
             return;
         }
         let request = calls::Withdraw::request(&self.withdrawal);
-        let receivers = std::mem::take(&mut self.receivers);
+        let receivers = Vec::from_iter(std::mem::take(&mut self.receivers));
         let client = self.resolver.peers.client.clone();
         self.resolver.peers.spawn("withdraw an announcement", async move {
             // A member that misses this keeps the announcement. That is the cautious side.
-            join_all(receivers.iter().map(|node| client.ask(node, request.clone()))).await;
+            client.ask_all(&receivers, request).await;
         });
     }
 }

@@ -9,10 +9,9 @@ use dockless_meta::NodeId;
 use dockless_overlay::ASKED_MAX;
 use dockless_peers::calls::{self, HEARTBEAT_EVERY};
 use dockless_peers::wire::ShareProgress;
-use dockless_peers::{JOINED_WITHIN, Request, Response};
+use dockless_peers::{JOINED_WITHIN, Request, Response, ids};
 use dockless_runtime::{Lru, Worker};
 use dockless_transport::Member;
-use futures_util::future::join_all;
 
 use super::Safety;
 
@@ -103,19 +102,15 @@ impl Safety {
         };
         let clock = &self.peers.runtime.clock;
         let request = calls::ShowShare::request(self.peers.discovery.instance());
-        let ask = |member: &Member| {
-            let node = member.node;
-            let request = request.clone();
-            async move { self.peers.client.json(&node, request).await }
-        };
         let has_settled = clock.unix_ms() > met_ms + JOINED_WITHIN.as_millis() as u64;
+        let replies = self.peers.client.ask_all(&ids(&members), request).await;
         let mut pending = 0;
         let mut expected = 0;
-        let mut is_known = !is_interrupted;
+        let mut is_known = !is_interrupted && replies.answered.len() == members.len();
         let mut first_example = None;
-        for answer in join_all(members.iter().map(ask)).await {
-            match answer {
-                Ok(Some(ShareProgress { pending: Some(count), example, members })) => {
+        for (_, reply) in replies.answered {
+            match reply.json() {
+                Ok(ShareProgress { pending: Some(count), example, members }) => {
                     first_example = first_example.or(example);
                     pending = pending.max(count);
                     expected = expected.max(members);

@@ -10,7 +10,6 @@ use dockless_peers::calls::{self, Text};
 use dockless_rest::agents::Publicity;
 use dockless_runtime::BoxFuture;
 use dockless_transport::Unreached;
-use futures_util::future::join_all;
 
 use super::Swarm;
 use crate::connection::Running;
@@ -59,9 +58,8 @@ impl Swarm {
             asked.truncate(ASKED_MAX);
             let login = Text(login.unwrap_or_default().to_owned());
             let request = calls::ShowPublicity::request(repository, reference, &login);
-            let ask = |node| running.peers.client.ask(node, request.clone());
-            let answers = join_all(asked.iter().map(ask)).await.into_iter().flatten().flatten();
-            answers.filter_map(|reply| reply.json().ok()).collect()
+            let replies = running.peers.client.ask_all(&asked, request).await;
+            replies.answered.iter().filter_map(|(_, reply)| reply.json().ok()).collect()
         })
     }
 
@@ -76,8 +74,7 @@ impl Swarm {
             let Some(running) = self.connection.running() else { return };
             let request = calls::SendRefusal::request(repository, &Text(login.to_owned()));
             for agents in agents_for(&running, repository).await.chunks(ASKED_MAX) {
-                let tell = |node| running.peers.client.ask(node, request.clone());
-                join_all(agents.iter().map(tell)).await;
+                running.peers.client.ask_all(agents, request.clone()).await;
             }
         })
     }

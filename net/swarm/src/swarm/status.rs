@@ -2,7 +2,7 @@
 
 use dockless_oci::{Digest, RepositoryName};
 use dockless_peers::calls::{self, Done, Outgoing};
-use dockless_peers::{LISTED_MAX, Response};
+use dockless_peers::{LISTED_MAX, Response, ids};
 use dockless_registry::{Caller, ListOf, Page, SearchTerms, TagConflict};
 use dockless_rest::nodes::{
     ContestedTag, Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider,
@@ -375,12 +375,8 @@ impl Running {
             let name = self.peers.sharing.settings.name.clone();
             providers.push(Provider::Node { id: self.peers.discovery.id().to_string(), name, own: true });
         }
-        let asking = members.iter().map(|member| self.peers.client.ask(&member.node, request.clone()));
-        let answers = futures_util::future::join_all(asking).await;
-        for (asked, answer) in members.iter().zip(answers) {
-            if matches!(answer, Ok(Some(_))) {
-                providers.push(Provider::Member(member(&self.peers.member(&asked.node))));
-            }
+        for (node, _) in self.peers.client.ask_all(&ids(members), request).await.answered {
+            providers.push(Provider::Member(member(&self.peers.member(&node))));
         }
         Providers { providers }
     }
