@@ -228,6 +228,8 @@ async fn one_of_two_members_serves_objects_alone() {
     let (node, client) = nodes.remove(0);
     client.put("/kept").send().await.expect(200);
     client.put("/kept/a").body(data("a")).send().await.expect(200);
+    // A member that may still lack replicas does not answer for both.
+    node.wait_for("it is still filling", |swarm| !swarm.filling).await;
     drop(nodes);
     node.knows(0).await;
     let tags = async || node.client().get("/v2/s3/kept/tags/list").send().await;
