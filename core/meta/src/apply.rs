@@ -92,17 +92,13 @@ pub fn apply(
     change::stamp(tables, time_ms, command, &events)?;
     removals::note_removals(tables, time_ms, command, &events, earlier_push.is_some())?;
 
-    // A renewal is an event that sets a tag to the manifest that it already points to. Store renewals only in a swarm,
-    // whose members must learn the new stamp.
-    let should_store_renewals = !renewals.is_empty()
-        && !matches!(command, Command::CopyManifest(_))
-        && change::member(tables)?.is_some();
-    let renewals = if should_store_renewals { renewals } else { Vec::new() };
     if !events.is_empty() || !renewals.is_empty() {
         scan_marks::store(tables, index, &scans)?;
         let mut origins = origin::of_events(tables, command, &events, earlier_push)?;
-        // An origin says which member made a change. Renewals have none.
-        origins.extend(renewals.iter().map(|_| None));
+        // An origin says which member made a change. A row has an entry for each event, or outside a swarm no entries.
+        if !origins.is_empty() {
+            origins.extend(renewals.iter().map(|_| None));
+        }
         let row = rows::event::encode(&[&events[..], &renewals].concat(), Some(time_ms), &origins);
         tables.put(Table::Events, &key::of_index(index), &row)?;
     }

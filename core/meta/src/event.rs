@@ -79,8 +79,19 @@ pub enum Event {
 }
 
 impl Event {
-    /// Whether a tag was set to the manifest that it already pointed to. Users see no change, so only
-    /// [`View::names_since`](crate::View::names_since) reads such events.
+    /// The event for a change of a tag that is neither a push of another image nor a user's deletion, such as a new push
+    /// time. `digest` is what the tag pointed to.
+    pub(crate) fn renewal(repository: &RepositoryName, tag: &Tag, digest: &Digest) -> Self {
+        Self::TagSet {
+            repository: repository.clone(),
+            tag: tag.clone(),
+            digest: digest.clone(),
+            previous: Some(digest.clone()),
+        }
+    }
+
+    /// Whether this is a [renewal](Event::renewal). Only [`View::names_since`](crate::View::names_since) reads such
+    /// events, so that what is cached about a tag follows every change of its rows.
     pub(crate) fn is_renewal(&self) -> bool {
         matches!(self, Self::TagSet { digest, previous: Some(previous), .. } if digest == previous)
     }

@@ -554,8 +554,8 @@ impl View {
 
     /// The tags and manifests of a repository that were put, set or removed after command `after`.
     ///
-    /// In a swarm, this includes tags that were set to the same manifest again. `None` if the answer is unknown: the
-    /// events are gone, or all repositories together have more than `limit` events.
+    /// This includes every tag whose push time has changed. `None` if the answer is unknown: the events are gone, or
+    /// all repositories together have more than `limit` events.
     pub fn names_since(
         &self,
         repository: &RepositoryName,

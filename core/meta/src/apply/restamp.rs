@@ -9,12 +9,14 @@ use super::change::{self, ALONE};
 use super::counts::Counts;
 use super::{Outcome, tag};
 use crate::change::{NewStamp, Restamp, Stamp};
+use crate::event::Event;
 use crate::rows::change::ChangeRow;
 use crate::rows::{self, key};
 use crate::tables::{Table, TableError, TableWrite};
 
 /// Replaces the stamp of each name. Skips a name that has changed since the command was created.
 pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<Outcome, TableError> {
+    let mut renewals = Vec::new();
     for request in names {
         let stored = change::find(tables, &request.repository, &request.name)?;
         if stored.as_ref().map(|stored| stored.stamp.time_ms) != request.from_ms {
@@ -22,7 +24,7 @@ pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<
         }
         let row = match (request.to, stored, change::member(tables)?) {
             (NewStamp::Forgotten, ..) => {
-                forget(tables, request)?;
+                renewals.extend(forget(tables, request)?);
                 continue;
             }
             // The node brings the name into a swarm. `ALONE` is a placeholder for this node's id, which may still
@@ -54,15 +56,19 @@ pub(super) fn restamp(tables: &mut dyn TableWrite, names: &[Restamp]) -> Result<
         {
             let key = key::of_tagged(&request.repository, digest, tag);
             tables.put(Table::Tagged, &key, &rows::encode_integer(row.stamp.time_ms))?;
+            renewals.push(Event::renewal(&request.repository, tag, digest));
         }
         change::put(tables, &request.repository, &request.name, &row)?;
     }
-    Ok(Ok(Vec::new()))
+    Ok(Ok(renewals))
 }
 
 /// Removes the stored change of a name. If the name is a tag whose manifest this node lacks, removes the tag too. This
-/// causes no event, because no user deleted the tag.
-fn forget(tables: &mut dyn TableWrite, Restamp { repository, name, .. }: &Restamp) -> Result<(), TableError> {
+/// causes only a renewal, because no user deleted the tag.
+fn forget(
+    tables: &mut dyn TableWrite,
+    Restamp { repository, name, .. }: &Restamp,
+) -> Result<Option<Event>, TableError> {
     tables.delete(Table::Changes, &key::of_name(repository, name))?;
     if let Reference::Tag(tag) = name
         && let Some(digest) = tag::current(tables, repository, tag)?
@@ -71,6 +77,7 @@ fn forget(tables: &mut dyn TableWrite, Restamp { repository, name, .. }: &Restam
         let mut counts = Counts::default();
         tag::remove(tables, &mut counts, repository, tag, &digest)?;
         counts.store(tables, Some(repository))?;
+        return Ok(Some(Event::renewal(repository, tag, &digest)));
     }
-    Ok(())
+    Ok(None)
 }

@@ -4,7 +4,7 @@ use dockless_oci::Reference;
 use dockless_oci::manifest::ReferenceKind;
 
 use crate::UnusedCause;
-use crate::change::{Member, NameChange, NodeId, Stamp};
+use crate::change::{Member, NameChange, NewStamp, NodeId, Restamp, Stamp};
 use crate::command::{Command, JournalEntry, Rejection};
 use crate::conformance::sample::{delete, delete_tag, digest, manifest, put, repository, set_tag, tag};
 use crate::tables::Tables as _;
@@ -265,4 +265,41 @@ fn a_restamp_skips_a_name_that_has_changed_meanwhile() {
     assert_eq!(restamp(900, NewStamp::Corrected(5)), (Some((Stamp { time_ms: 5, node: US }, true)), true));
     assert_eq!(restamp(5, NewStamp::Brought(7)), (Some((Stamp { time_ms: 7, node: US }, false)), true));
     assert_eq!(restamp(7, NewStamp::Forgotten), (None, false), "its manifest is not here");
+}
+
+#[test]
+fn every_change_of_a_push_time_is_listed_but_is_no_event() {
+    let mut node = Node { tables: MemoryTables::default(), index: 0 };
+    node.submit(10, put("a", "m", &["v"])).unwrap();
+    let name = Reference::Tag(tag("v"));
+    let to = NewStamp::Brought(5);
+    let names = vec![Restamp { repository: repository("a"), name: name.clone(), from_ms: None, to }];
+    let commands =
+        [(20, put("a", "m", &["v"])), (30, set_tag("a", "v", "m")), (5, Command::Restamp { names })];
+    for (pushed_ms, command) in commands {
+        let before = node.index;
+        node.submit(pushed_ms, command).unwrap();
+        let view = node.view();
+        assert_eq!(view.tag_times(&repository("a")).unwrap(), [(pushed_ms, tag("v"))]);
+        assert!(view.names_since(&repository("a"), before, 10).unwrap().unwrap().contains(&name));
+        let events = view.events(before, 10).unwrap();
+        assert!(events.iter().all(|(_, event)| !matches!(event, crate::event::Event::TagSet { .. })));
+    }
+}
+
+#[test]
+fn a_forgotten_tag_is_listed_but_is_no_deletion() {
+    let mut other = Node::member(OTHER);
+    other.submit(10, put("a", "m", &["v"])).unwrap();
+    let mut node = Node::member(US);
+    node.take_from(&other);
+    let before = node.index;
+    let name = Reference::Tag(tag("v"));
+    let to = NewStamp::Forgotten;
+    let names = vec![Restamp { repository: repository("a"), name: name.clone(), from_ms: Some(10), to }];
+    node.submit(20, Command::Restamp { names }).unwrap();
+    assert_eq!(node.tag("v"), None);
+    let view = node.view();
+    assert_eq!(view.names_since(&repository("a"), before, 10).unwrap(), Some([name].into()));
+    assert!(view.changes_after(before, 10).unwrap().iter().all(|command| command.changes.is_empty()));
 }
