@@ -50,6 +50,8 @@ pub struct Options {
     pub needs_all_platforms: bool,
     /// Whether an index stays as it is, with its digest, although only `platforms` are copied.
     pub keeps_index: bool,
+    /// Whether an image fails whose tag has another image at the target, instead of moving that tag.
+    pub keeps_tags: bool,
     /// Whether a mirror whose upstream registry is down may give the attachments in its cache.
     pub takes_cache: bool,
     /// Whether to change nothing, and report what would be copied.
@@ -191,7 +193,12 @@ impl Copier {
                     pushed_ms = self.built_ms(route, plan).await;
                 }
             }
-            self.set_tag(route, tag, plan, None, pushed_ms).await?;
+            let only_if = self.options.keeps_tags.then_some(TagCondition::Absent);
+            if !self.set_tag(route, tag, plan, only_if, pushed_ms).await? && self.options.keeps_tags {
+                return Err(SourceError::Refused(
+                    "the tag was pushed meanwhile, and keeps that image".to_owned(),
+                ));
+            }
             copied.is_changed = true;
         }
         Ok(copied)

@@ -64,6 +64,8 @@ pub(crate) struct Import {
     /// Write what has arrived into this file, or print it with `-`, for `dockless export --since`
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
+    #[arg(skip)]
+    keeps_tags: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -113,11 +115,19 @@ impl Import {
         self.add(Bundle::open(&disk, &self.path, self.names.as_deref(), &self.scratch()?)?).await
     }
 
-    /// Copies images that another command has read from `path`.
+    /// Copies images that another command has read from `path`. No tag is moved.
     pub(crate) async fn of_bundle(node: &NodeArgs, path: &Path, bundle: Bundle) -> Result<(), Failure> {
-        Self { path: path.to_owned(), name: None, names: None, copy: true, receipt: None, node: node.clone() }
-            .add(bundle)
-            .await
+        Self {
+            path: path.to_owned(),
+            name: None,
+            names: None,
+            copy: true,
+            receipt: None,
+            keeps_tags: true,
+            node: node.clone(),
+        }
+        .add(bundle)
+        .await
     }
 
     async fn add(&self, bundle: Bundle) -> Result<(), Failure> {
@@ -136,7 +146,13 @@ impl Import {
         let mut client = self.node.connect().await?;
         let registry: Arc<dyn CopyTarget> = Arc::new(logins::open_node((&self.node, &client), None, &[])?);
         let data = data.as_deref().filter(|_| !self.copy && client.guest().is_none());
-        let from = Origin { bundle: &bundle, node: &self.node, registry: &registry, data };
+        let from = Origin {
+            bundle: &bundle,
+            node: &self.node,
+            registry: &registry,
+            data,
+            keeps_tags: self.keeps_tags,
+        };
         let mut imported = Vec::new();
         let mut receipt = Receipt::new();
         let progress = CopyBar::of(
@@ -302,6 +318,8 @@ struct Origin<'a> {
     registry: &'a Arc<dyn CopyTarget>,
     /// The data directory of the node, if files may be hard-linked into it instead of copied.
     data: Option<&'a Path>,
+    /// As [`Options::keeps_tags`].
+    keeps_tags: bool,
 }
 
 impl Done {
@@ -358,7 +376,8 @@ impl Done {
         };
         let manifests = steps.iter().map(manifest).collect();
         let files = ImageFiles { bundle: from.bundle.clone(), manifests, pushed_ms: image.pushed_ms };
-        let copier = Copier::new(Runtime::real(), Arc::new(files), from.registry.clone(), Options::default());
+        let options = Options { keeps_tags: from.keeps_tags, ..Options::default() };
+        let copier = Copier::new(Runtime::real(), Arc::new(files), from.registry.clone(), options);
         let route =
             Route { from: repository.clone(), to: repository.clone(), signature_tags: Some(Arc::default()) };
         let tag = if let Reference::Tag(tag) = reference { Some(tag) } else { None };

@@ -1,6 +1,6 @@
 //! One repository of a backup, as images that can be imported.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -8,7 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_meta::snapshot::line::Line;
+use dockless_meta::{Unused, UnusedCause};
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_registry::signature_subject;
 use dockless_runtime::Disk;
 
 use super::bundle::{Bundle, Image};
@@ -20,8 +23,52 @@ fn blob_file(digest: &Digest) -> String {
     dockless_store::blob_path(Path::new("store"), digest).display().to_string()
 }
 
+/// How the manifests of one repository have lost their tags.
+#[derive(Default)]
+struct Untagged {
+    causes: BTreeMap<Digest, UnusedCause>,
+    /// In a swarm, when a tag of each was last deleted. A member may have copied the manifest only for the backup.
+    deleted_ms: BTreeMap<Digest, u64>,
+    /// In a swarm, when each was last pushed by its digest.
+    pushed_ms: BTreeMap<Digest, u64>,
+}
+
+impl Untagged {
+    fn add(&mut self, repository: &RepositoryName, line: Line) {
+        match line {
+            Line::Unused(unused) if unused.repository == *repository => {
+                let Unused { digest, cause, .. } = unused.into();
+                self.causes.insert(digest, cause);
+            }
+            Line::Change(change) if change.repository == *repository => {
+                match (change.target, change.last_target) {
+                    (Some(digest), _) if digest.as_str() == change.name => {
+                        self.pushed_ms.insert(digest, change.time_ms);
+                    }
+                    (None, Some(digest)) => {
+                        let deleted_ms = self.deleted_ms.entry(digest).or_default();
+                        *deleted_ms = change.time_ms.max(*deleted_ms);
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether a manifest without a tag only waits for garbage collection.
+    fn is_deleted(&self, digest: &Digest) -> bool {
+        match self.causes.get(digest) {
+            Some(UnusedCause::Released) => true,
+            Some(UnusedCause::TagMoved) => false,
+            Some(UnusedCause::Pushed) | None => self.deleted_ms.get(digest) > self.pushed_ms.get(digest),
+        }
+    }
+}
+
 impl Bundle {
-    /// The tags of a repository in a state of a backup, and its manifests that are not part of another one.
+    /// The tags of a repository in a state of a backup, and its manifests that are not part of another one. Images that
+    /// were deleted by then are left out, with their signatures.
     pub fn of_backup(
         disk: &Arc<dyn Disk>,
         origin: &Origin,
@@ -35,7 +82,7 @@ impl Bundle {
             manifest,
             pushed_ms,
         };
-        let mut manifests = BTreeSet::new();
+        let (mut manifests, mut untagged) = (BTreeSet::new(), Untagged::default());
         let read_names = origin.read_lines(&mut |line| {
             match line {
                 Line::Manifest(manifest) if manifest.repository == *repository => {
@@ -44,7 +91,7 @@ impl Bundle {
                 Line::Tag(tag) if tag.repository == *repository => {
                     bundle.images.push(image(Reference::Tag(tag.tag), tag.digest, tag.since_ms));
                 }
-                _ => {}
+                line => untagged.add(repository, line),
             }
             Ok(ControlFlow::Continue(()))
         });
@@ -67,9 +114,58 @@ impl Bundle {
                 reached.extend(parsed.facts.references.into_iter().map(|part| part.digest));
             }
         }
+        let mut deleted = BTreeSet::new();
         for digest in manifests.difference(&reached) {
+            let subject = bundle.manifest(digest).ok().flatten().and_then(|(_, parsed)| parsed.facts.subject);
+            // A referrer needs no tag while its subject is there.
+            if untagged.is_deleted(digest) && !subject.is_some_and(|subject| manifests.contains(&subject)) {
+                deleted.insert(digest.clone());
+            }
             bundle.images.push(image(Reference::Digest(digest.clone()), digest.clone(), None));
         }
+        bundle.leave_out(|image| deleted.contains(&image.manifest));
         Ok(bundle)
+    }
+
+    /// Removes and returns some images. Their signatures and other referrers go too, and those of their platforms.
+    pub fn leave_out(&mut self, is_unwanted: impl Fn(&Image) -> bool) -> Vec<Image> {
+        let (unwanted, wanted): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.images).into_iter().partition(is_unwanted);
+        self.images = wanted;
+        let mut gone = self.manifests_of(&unwanted);
+        while !gone.is_empty() {
+            let staying = self.manifests_of(&self.images);
+            let is_attached = |image: &Image| {
+                let subject = match &image.reference {
+                    Some(Reference::Tag(tag)) => signature_subject(tag),
+                    _ => self
+                        .manifest(&image.manifest)
+                        .ok()
+                        .flatten()
+                        .and_then(|(_, parsed)| parsed.facts.subject),
+                };
+                subject.is_some_and(|subject| gone.contains(&subject) && !staying.contains(&subject))
+            };
+            let (attached, others): (Vec<_>, Vec<_>) = self.images.iter().cloned().partition(is_attached);
+            self.images = others;
+            gone = self.manifests_of(&attached);
+        }
+        unwanted
+    }
+
+    /// The manifests of images, with those of their platforms.
+    pub fn manifests_of(&self, images: &[Image]) -> BTreeSet<Digest> {
+        let mut waiting = Vec::from_iter(images.iter().map(|image| image.manifest.clone()));
+        let mut found = BTreeSet::new();
+        while let Some(digest) = waiting.pop() {
+            if found.insert(digest.clone())
+                && let Ok(Some((_, parsed))) = self.manifest(&digest)
+            {
+                let platforms =
+                    parsed.facts.references.into_iter().filter(|one| one.kind == ReferenceKind::Manifest);
+                waiting.extend(platforms.map(|one| one.digest));
+            }
+        }
+        found
     }
 }

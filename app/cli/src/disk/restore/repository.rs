@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dockless_backup::backup::Origin;
 use dockless_backup::images::Bundle;
 use dockless_config::failure::{Exit, Failure};
-use dockless_oci::{Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::Disk;
 use dockless_runtime::disk::RealDisk;
 
@@ -30,12 +30,7 @@ pub(super) async fn bring_back(
             hint: Some("--list shows the earlier states, and --date takes one".to_owned()),
         });
     }
-    let tags = match node.connect().await?.tags(repository).await {
-        Err(failure) if failure.exit == Exit::NotFound => Vec::new(),
-        tags => tags?,
-    };
-    // The tags of engines have no digest.
-    let current = BTreeMap::from_iter(tags.into_iter().filter_map(|row| Some((row.tag, row.digest?))));
+    let current = current_tags(node, repository).await?;
     bundle.images.retain(|image| {
         let Some(Reference::Tag(tag)) = &image.reference else { return true };
         let Some(digest) = current.get(tag) else { return true };
@@ -47,5 +42,30 @@ pub(super) async fn bring_back(
     if bundle.images.is_empty() && !node.json {
         return output::line(&format!("{repository} lacks no tag of this state"));
     }
-    Box::pin(Import::of_bundle(node, backup, bundle)).await
+    let restored = Vec::from_iter(bundle.images.iter().filter_map(|image| image.reference.clone()));
+    Box::pin(Import::of_bundle(node, backup, bundle)).await?;
+
+    let current = current_tags(node, repository).await?;
+    for reference in restored {
+        if let Reference::Tag(tag) = reference
+            && !current.contains_key(&tag)
+        {
+            return Err(Failure::failed(format!("{repository}:{tag} was restored, but is gone again")).hint(
+                "see whether a retention rule or another user has removed it, and run the command again",
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn current_tags(
+    node: &NodeArgs,
+    repository: &RepositoryName,
+) -> Result<BTreeMap<Tag, Digest>, Failure> {
+    let tags = match node.connect().await?.tags(repository).await {
+        Err(failure) if failure.exit == Exit::NotFound => Vec::new(),
+        tags => tags?,
+    };
+    // The tags of engines have no digest.
+    Ok(tags.into_iter().filter_map(|row| Some((row.tag, row.digest?))).collect())
 }
