@@ -45,6 +45,8 @@ impl BackupTimes {
     }
 
     fn add(&mut self, ended_ms: u64) {
+        // A backup with a date in the future must not keep later ones out of the schedule.
+        self.schedule_ms.retain(|time_ms| *time_ms <= ended_ms);
         // Start a new schedule if this backup was overdue, so that the outage does not count as a regular pause.
         if self.overdue_from_ms().is_some_and(|overdue_ms| overdue_ms < ended_ms) {
             self.schedule_ms.clear();
@@ -88,6 +90,11 @@ mod tests {
         assert_eq!(overdue_after(&[0, 24, 48]), Some(96));
         assert_eq!(overdue_after(&[0, 168, 336]), Some(672));
         assert_eq!(overdue_after(&Vec::from_iter(0..30)), Some(53));
+    }
+
+    #[test]
+    fn a_date_in_the_future_does_not_end_the_schedule() {
+        assert_eq!(overdue_after(&[0, 24, 9_000, 72, 96, 120]), Some(216));
     }
 
     #[test]
