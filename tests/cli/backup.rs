@@ -1,6 +1,8 @@
 //! `backup` of a running node, `restore` into another one, and `fsck`.
 #![expect(clippy::disallowed_methods, reason = "damages and moves files like a user")]
 
+mod beside;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

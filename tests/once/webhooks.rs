@@ -207,3 +207,40 @@ async fn ids_are_not_used_again_after_a_restore() {
     }
     until("both events have their own id", async || receiver.ids() == 2).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "writes the settings like a user")]
+async fn a_restored_copy_sends_and_replicates_nothing_until_it_is_live() {
+    let (receiver, hook) = Receiver::start().await;
+    let [original, target] = [(); 2].map(|()| Process::start(&Options::default()));
+    let [settings, backup] = ["settings.toml", "backup"].map(|name| original.directory().path().join(name));
+    let rule = format!("[[replication]]\nname = 'r'\nto = 'http://{}'\n", target.address());
+    std::fs::write(&settings, hook + &rule).unwrap();
+    on(&original.data(), &["settings", "apply", settings.to_str().unwrap()]).expect(0);
+    on(&original.data(), &["backup", backup.to_str().unwrap()]).expect(0);
+    let restored = |options: &[&str]| {
+        let directory = Arc::new(tempfile::tempdir().unwrap());
+        on(&directory.path().join("data"), &[&["restore", backup.to_str().unwrap()], options].concat())
+            .expect(0);
+        Process::start_in(directory, &Options::default())
+    };
+    let is_copied = async |tag: &str| {
+        target.client().get(&format!("/v2/team/app/manifests/{tag}")).send().await.status == 200
+    };
+    let has_problem = |node: &Process| on(&node.data(), &["status"]).stdout.contains("restore --live");
+
+    let drill = Process::start_in(restored(&[]).kill(), &Options::default());
+    drill.client().push_image("team/app", Some("drill"), &image(1)).await;
+    on(&drill.data(), &["replicate", "r"]).assert_stderr("restored copy");
+    // By the time that this one has done both, the drill would have too.
+    let live = restored(&["--live"]);
+    live.client().push_image("team/app", Some("live"), &image(2)).await;
+    until("the push is copied", async || is_copied("live").await).await;
+    assert_eq!(receiver.until("push live").await, ["push live"]);
+    assert!(!is_copied("drill").await && has_problem(&drill) && !has_problem(&live));
+
+    on(&drill.data(), &["restore", "--live"]).expect(0);
+    assert!(!has_problem(&drill));
+    receiver.until("push drill").await;
+    until("the earlier push is copied", async || is_copied("drill").await).await;
+}

@@ -5,6 +5,7 @@ pub(crate) mod du;
 pub(crate) mod fsck;
 pub(crate) mod garbage_collect;
 pub(crate) mod gc;
+mod long_copy;
 pub(crate) mod prune;
 pub(crate) mod restore;
 pub(crate) mod storage;

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use dockless_backup::images;
+use dockless_backup::restored::Unfinished;
 use dockless_config::failure::Failure;
 use dockless_runtime::Runtime;
 use dockless_store::{DataDirectory, DataDirectoryError};
@@ -13,7 +14,7 @@ use super::{failed, release};
 /// Locks the data directory.
 ///
 /// # Errors
-/// If the directory is in use or cannot be opened, with a hint.
+/// If the directory is in use, cannot be opened or has an unfinished restore, with a hint.
 pub(super) async fn open(runtime: &Runtime, data: &Path) -> Result<DataDirectory, Failure> {
     let (disk, path) = (runtime.disk.clone(), data.to_owned());
     let foreign = move || images::find_distribution(&disk, &path);
@@ -28,7 +29,7 @@ pub(super) async fn open(runtime: &Runtime, data: &Path) -> Result<DataDirectory
         DataDirectory::open(&*machine.disk, &path).inspect(|_| release::note_upgrade(&machine, &path))
     };
     let opened = runtime.blocking("open data directory", open).await;
-    opened.map_err(failed("cannot open the data directory"))?.map_err(|error| {
+    let directory = opened.map_err(failed("cannot open the data directory"))?.map_err(|error| {
         let failure = Failure::failed(error.to_string());
         match error {
             DataDirectoryError::Locked { .. } => failure
@@ -38,7 +39,11 @@ pub(super) async fn open(runtime: &Runtime, data: &Path) -> Result<DataDirectory
             }
             _ => failure,
         }
-    })
+    })?;
+    let (disk, path) = (runtime.disk.clone(), data.to_owned());
+    let is_finished = runtime.blocking("look for a restore", move || Unfinished::refuse(&*disk, &path)).await;
+    is_finished.map_err(failed("cannot open the data directory"))??;
+    Ok(directory)
 }
 
 /// Whether the error is caused by the given path, and not by the disk.

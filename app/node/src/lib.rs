@@ -15,6 +15,7 @@ mod cluster;
 mod comparison;
 mod data;
 mod disk;
+pub mod drill;
 pub mod embedded;
 mod engines;
 mod guests;

@@ -497,6 +497,10 @@ impl SettingsApi for LiveSettings {
     }
 
     async fn run_rule(&self, run: &RunRule) -> Result<Option<u64>, SettingsRefusal> {
+        if !*self.workers.is_live.borrow() {
+            let why = super::drill::RESTORED_COPY.remedy;
+            return Err(unavailable(format!("this node is a restored copy, and replicates nothing: {why}")));
+        }
         self.workers.replication.request(run).await.map_err(unavailable)
     }
 

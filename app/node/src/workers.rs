@@ -15,7 +15,7 @@ use dockless_webhooks::{Webhook, Webhooks};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::Context;
+use super::{Context, drill};
 
 /// The running webhooks, sync jobs and replication rules.
 pub(super) struct Workers {
@@ -25,6 +25,8 @@ pub(super) struct Workers {
     pub(super) replication: Arc<Replication>,
     /// Whether the node has joined its swarm and serves.
     is_serving: watch::Sender<bool>,
+    /// False in a restored copy that may be a drill.
+    pub(super) is_live: watch::Receiver<bool>,
     running: Mutex<Running>,
 }
 
@@ -43,12 +45,14 @@ impl Workers {
         cluster: &Cluster,
     ) -> Self {
         let (runtime, is_serving) = (context.runtime.clone(), watch::Sender::new(false));
+        let is_live = drill::is_live(&runtime, &context.data);
         let replication = Replication::start(
             runtime.clone(),
             registry.clone(),
             ledger,
             &context.metrics,
             is_serving.subscribe(),
+            is_live.clone(),
         );
         let mirror = registry.for_clients();
         let is_mirrored = Box::new(move |repository: &_| mirror.is_mirrored(repository));
@@ -61,7 +65,7 @@ impl Workers {
             is_mirrored,
             since_ms,
         );
-        Self { runtime, registry, webhooks, replication, is_serving, running: Mutex::default() }
+        Self { runtime, registry, webhooks, replication, is_serving, is_live, running: Mutex::default() }
     }
 
     /// Lets the sync jobs begin.
@@ -89,7 +93,12 @@ impl Workers {
     fn start_webhook(&self, settings: &dockless_webhooks::Settings) -> Option<ShutdownTrigger> {
         let webhook = Webhook::new(&self.webhooks, settings.clone());
         let webhook = webhook.map_err(|error| tracing::error!(%error, "cannot start a webhook")).ok()?;
-        Some(self.spawn("webhook", webhook.run()))
+        let mut is_live = self.is_live.clone();
+        Some(self.spawn("webhook", async move {
+            if is_live.wait_for(|is_live| *is_live).await.is_ok() {
+                webhook.run().await;
+            }
+        }))
     }
 
     fn start_sync(&self, sync: &Sync) -> ShutdownTrigger {

@@ -5,8 +5,11 @@ mod blob_list;
 pub mod destination;
 mod fetched;
 mod incomplete;
+mod retention;
 mod states;
+mod update;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::ops::ControlFlow;
@@ -31,7 +34,9 @@ use serde::{Deserialize, Serialize};
 pub use self::blob_list::{BlobList, ListedBlob, SortedBlobs};
 pub use self::fetched::RunningNode;
 use self::incomplete::Incomplete;
-pub use self::states::{Retention, State};
+pub use self::retention::Retention;
+pub use self::states::State;
+pub use self::update::Round;
 use crate::error::Error;
 
 /// The number of bytes that are copied at once.
@@ -51,6 +56,9 @@ const SMALL_BYTES_MAX: usize = 16 << 20;
 
 /// Marks a state whose blobs without a file are in the bucket of its node. Releases up to 0.4.0 did not copy them.
 const HAS_BUCKET: &str = "blobs-in-bucket";
+
+/// The extension of a file while it is written.
+const UNFINISHED_EXTENSION: &str = "new";
 
 /// The source of a copy.
 pub struct Origin {
@@ -95,6 +103,18 @@ pub struct Copied {
     pub earlier_states: u64,
     /// What is missing in the copy.
     pub left_out: Vec<LeftOut>,
+    /// Whether that includes keys, or the record of the registry's protection.
+    #[serde(skip)]
+    pub lacks_keys: bool,
+}
+
+/// Which blobs that the destination has already are only compared by size, and not read.
+#[derive(Clone, Copy)]
+enum Unread<'a> {
+    None,
+    All,
+    /// Those of a list, except for the digests in the set.
+    Listed(&'a BlobList, &'a BTreeSet<String>),
 }
 
 /// A blob, volume or file that could not be read from the origin.
@@ -125,7 +145,7 @@ fn snapshots_in(data: &Path) -> PathBuf {
 }
 
 /// Whether a node has run in a data directory, so that its snapshots may not be its latest state.
-fn is_node(disk: &dyn Disk, data: &Path) -> bool {
+pub fn is_node(disk: &dyn Disk, data: &Path) -> bool {
     ["ledger/journal", "ledger/tables.redb", "raft"].iter().any(|name| disk.stat(&data.join(name)).is_ok())
 }
 
@@ -198,6 +218,14 @@ impl Origin {
         Ok(time_ms)
     }
 
+    /// Differs between the states of all backups.
+    pub fn identity(&self, disk: &dyn Disk) -> String {
+        let id = read_file(disk, &self.keys.join(REGISTRY_ID_FILE), SMALL_BYTES_MAX).unwrap_or_default();
+        let is_previous =
+            self.volumes.as_ref().is_some_and(|one| matches!(one.state, volumes::State::Previous));
+        format!("{} {} {:?} {is_previous}", Digest::sha256(&id), self.index, self.time_ms().ok())
+    }
+
     /// Whether it is the state of a member of a swarm.
     pub fn is_member(&self, disk: &dyn Disk) -> bool {
         ["token", "members"].iter().any(|name| disk.stat(&self.keys.join("swarm").join(name)).is_ok())
@@ -217,7 +245,11 @@ impl Origin {
         let origin = match (&snapshot::list(disk, &snapshots).map_err(unreadable)?[..], previous) {
             ([], _) => Err(Error::failed(format!("there is no backup in `{place}`"))),
             ([_], true) if !has_previous => {
-                return match State::all(disk, data)?.iter().rev().skip(1).find(|state| state.complete) {
+                return match State::all(disk, data)?
+                    .iter()
+                    .rev()
+                    .find(|state| state.complete && !state.is_newest)
+                {
                     Some(state) => state.open(disk, data),
                     None => Err(Error::failed(format!("`{place}` holds no earlier state that is complete"))
                         .hint("leave out --previous")),
@@ -240,37 +272,6 @@ impl Origin {
         self.has_bucket && digest.algorithm() == Algorithm::Sha256 && is_absent(blob_path(&store, digest))
     }
 
-    /// Makes this the newest state of the backup `to`, as [`Origin::copy`] does, and removes the earlier states that
-    /// its [`Retention`] does not keep.
-    pub fn back_up(
-        &self,
-        machine: &Arc<dyn Disk>,
-        blobs: &BlobList,
-        to: &DataDirectory,
-        quick: bool,
-        progress: impl Fn(u64) + Sync,
-    ) -> io::Result<Copied> {
-        let (disk, place) = (&**machine, to.path());
-        let before = Incomplete::read(disk, place)?;
-        let has_state = !snapshot::list(disk, &snapshots_in(place)).map_err(io::Error::other)?.is_empty();
-        if has_state {
-            states::keep_newest(disk, place)?;
-        }
-        let previous = before.previous.or_else(|| has_state.then(|| before.newest.clone()));
-        // The volumes take effect during the copy, which may be interrupted afterwards.
-        let newest = [&self.left_out[..], &before.newest[..]].concat();
-        Incomplete { newest, previous: previous.clone() }.write(disk, place)?;
-        let mut copied = self.copy(machine, blobs, to, quick, progress)?;
-        Incomplete { newest: copied.left_out.clone(), previous }.write(disk, place)?;
-        let kept_states = states::apply_retention(disk, place)?;
-        copied.earlier_states = kept_states.len() as u64;
-        self.remove_earlier(machine, blobs, to, &copied, &kept_states)?;
-        if copied.left_out.is_empty() {
-            remove_durable(disk, &place.join(HAS_BUCKET))?;
-        }
-        Ok(copied)
-    }
-
     /// Adds `blobs`, which are those of this origin, and everything else to `to`, and removes nothing. The new state
     /// takes effect last, with its snapshot. Blobs that `to` has already are verified, or with `quick` only compared by
     /// size. `progress` gets the bytes that are done.
@@ -282,10 +283,20 @@ impl Origin {
         quick: bool,
         progress: impl Fn(u64) + Sync,
     ) -> io::Result<Copied> {
-        let (disk, mut copied) = (&**machine, Copied::default());
-        // First, so that an interrupted backup is recognised and continued.
-        self.copy_small(disk, Path::new(REGISTRY_ID_FILE), to.path(), &mut copied)?;
-        self.copy_blobs(disk, blobs, to, quick, &progress, &mut copied)?;
+        let unread = if quick { Unread::All } else { Unread::None };
+        let copied = self.copy_blobs(&**machine, blobs, to, unread, &progress)?;
+        self.copy_rest(machine, to, quick, copied)
+    }
+
+    /// Adds everything but the blobs, of which `copied` is the result.
+    fn copy_rest(
+        &self,
+        machine: &Arc<dyn Disk>,
+        to: &DataDirectory,
+        quick: bool,
+        mut copied: Copied,
+    ) -> io::Result<Copied> {
+        let disk = &**machine;
         let place = to.path().join(dockless_volume::DIRECTORY);
         let of_volumes = volumes::copy_with(machine, self.volumes.as_ref(), &self.borrowed, &place, quick)
             .map_err(io::Error::other)?;
@@ -293,7 +304,9 @@ impl Origin {
         copied.copied_bytes += of_volumes.copied_bytes;
         copied.renamed_volumes = of_volumes.renamed;
         copied.left_out.extend(of_volumes.left_out.into_iter().map(|(item, error)| LeftOut { item, error }));
+        let left_out_before = copied.left_out.len();
         self.copy_keys(disk, to.path(), &mut copied)?;
+        copied.lacks_keys = copied.left_out.len() > left_out_before;
         let mut left_out = self.left_out.clone();
         // A restore finds the missing blobs of its backup again.
         left_out.retain(|known| copied.left_out.iter().all(|found| found.item != known.item));
@@ -301,7 +314,23 @@ impl Origin {
         copied.left_out = left_out;
         mark_uses_unknown(disk, to.path())?;
         self.copy_snapshot(disk, to.path())?;
+        if copied.left_out.is_empty() {
+            self.confirm(disk, to)?;
+        }
         Ok(copied)
+    }
+
+    /// Reads the snapshot in `to` back, and fails unless each of its blobs is there.
+    fn confirm(&self, disk: &dyn Disk, to: &DataDirectory) -> io::Result<()> {
+        let (blobs, store) = (blobs_in(disk, to.path(), self.index)?, to.store());
+        for blob in blobs.sorted() {
+            let ListedBlob { digest, size, .. } = blob?;
+            let has_size = disk.stat(&blob_path(&store, &digest)).is_ok_and(|stat| stat.size == size);
+            if !has_size && !self.is_in_bucket(disk, &digest) {
+                return Err(io::Error::other(format!("the copy of {digest} was lost after it was written")));
+            }
+        }
+        Ok(())
     }
 
     /// Copies the keys and the swarm membership.
@@ -329,85 +358,45 @@ impl Origin {
         }
     }
 
-    /// Removes from a backup what neither a copy nor the `kept_states` need. If the copy is incomplete, the oldest
-    /// snapshot stays, which is the last complete one.
-    fn remove_earlier(
-        &self,
-        disk: &Arc<dyn Disk>,
-        blobs: &BlobList,
-        to: &DataDirectory,
-        copied: &Copied,
-        kept_states: &[PathBuf],
-    ) -> io::Result<()> {
-        let place = to.path().join(dockless_volume::DIRECTORY);
-        let catalogs = Vec::from_iter(kept_states.iter().map(|state| state.join(dockless_volume::DIRECTORY)));
-        volumes::remove_earlier(disk, &place, copied.left_out.is_empty(), &catalogs)
-            .map_err(io::Error::other)?;
-        let disk = &**disk;
-        let snapshots = snapshots_in(to.path());
-        let mut earlier = snapshot::list(disk, &snapshots).map_err(io::Error::other)?;
-        earlier.retain(|index| *index != self.index);
-        let mut kept = BlobList::default();
-        if !copied.left_out.is_empty() && !earlier.is_empty() {
-            kept = blobs_in(disk, to.path(), earlier.remove(0))?;
-        }
-        for index in earlier {
-            remove_durable(disk, &snapshot::path_of(&snapshots, index))?;
-        }
-        for state in kept_states {
-            for path in states::snapshots_of(disk, state)? {
-                kept.add(disk, disk.open(&path, OpenMode::Read)?, &path, to.path()).map_err(|error| {
-                    io::Error::other(format!("{error}; to give up that state, remove `{}`", state.display()))
-                })?;
-            }
-        }
-        let (mut new, mut kept) = (blobs.sorted(), kept.sorted());
-        for digest in blob_files(disk, &to.store())? {
-            let digest = digest?;
-            if !new.advance_to(&digest)? && !kept.advance_to(&digest)? {
-                disk.remove(&blob_path(&to.store(), &digest))?;
-            }
-        }
-        // A restored node must not return to a swarm that it has left.
-        let entries = match disk.list(&to.swarm()) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            entries => entries?,
-        };
-        for entry in entries.into_iter().filter(|entry| !entry.is_dir) {
-            let original = disk.stat(&self.data.join("swarm").join(&entry.name));
-            if original.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
-                remove_durable(disk, &to.swarm().join(&entry.name))?;
-            }
-        }
-        Ok(())
-    }
-
     /// Copies the blobs that `to` lacks, so that the next backup continues an interrupted one.
     fn copy_blobs(
         &self,
         disk: &dyn Disk,
         blobs: &BlobList,
         to: &DataDirectory,
-        quick: bool,
+        unread: Unread<'_>,
         progress: &(impl Fn(u64) + Sync),
-        copied: &mut Copied,
-    ) -> io::Result<()> {
-        let (store, shared) = (to.store(), Mutex::new((blobs.sorted(), &mut *copied, None::<io::Error>)));
+    ) -> io::Result<Copied> {
+        let mut copied = Copied::default();
+        // First, so that an interrupted backup is recognised and continued.
+        self.copy_small(disk, Path::new(REGISTRY_ID_FILE), to.path(), &mut copied)?;
+        let listed = if let Unread::Listed(blobs, _) = unread { Some(blobs.sorted()) } else { None };
+        let (store, shared) =
+            (to.store(), Mutex::new(((blobs.sorted(), listed), &mut copied, None::<io::Error>)));
         let lock = || shared.lock();
+        // The next blob, and whether it stays unread.
         let next = || {
-            let (waiting, _, failure) = &mut *lock();
+            let ((waiting, listed), _, failure) = &mut *lock();
             if failure.is_some() {
-                None
-            } else {
-                waiting.next()?.map_err(|error| *failure = Some(error)).ok()
+                return None;
             }
+            let next = waiting.next()?.and_then(|blob| {
+                let is_unread = match (unread, listed) {
+                    (Unread::Listed(_, except), Some(listed)) => {
+                        listed.advance_to(&blob.digest)? && !except.contains(blob.digest.as_str())
+                    }
+                    (unread, _) => matches!(unread, Unread::All),
+                };
+                Ok((blob, is_unread))
+            });
+            next.map_err(|error| *failure = Some(error)).ok()
         };
         let work = || {
-            while let Some(blob @ ListedBlob { digest, size, .. }) = &next() {
+            while let Some((blob @ ListedBlob { digest, size, .. }, is_unread)) = &next() {
                 let path = blob_path(&store, digest);
                 let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
                 let new_bytes =
-                    if has_size && (quick || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
+                    if has_size && (*is_unread || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
                         progress(*size);
                         Ok(0)
                     } else if self.is_in_bucket(disk, digest) {
@@ -437,8 +426,9 @@ impl Origin {
             }
         });
         let failure = lock().2.take();
+        drop(shared);
         copied.left_out.sort_by(|a, b| a.item.cmp(&b.item));
-        failure.map_or(Ok(()), Err)
+        failure.map_or(Ok(copied), Err)
     }
 
     /// Copies a blob from its file, or else through the node.
@@ -513,7 +503,7 @@ fn write_atomically(
     if let Some(folder) = path.parent() {
         create_dir_durable(disk, folder)?;
     }
-    let unfinished = path.with_extension("new");
+    let unfinished = path.with_extension(UNFINISHED_EXTENSION);
     remove_durable(disk, &unfinished)?;
     let file = disk.open(&unfinished, mode)?;
     if let Err(error) = write(&*file) {
@@ -561,29 +551,36 @@ fn read_pieces(
     }
 }
 
+/// The sorted names in a folder of a store.
+fn names_in(disk: &dyn Disk, folder: &Path) -> io::Result<Vec<String>> {
+    let entries = match disk.list(folder) {
+        // File managers leave files such as `.DS_Store` anywhere.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
+        entries => entries?,
+    };
+    let mut names: Vec<_> = entries.iter().map(|entry| entry.name.display().to_string()).collect();
+    names.sort_unstable();
+    Ok(names)
+}
+
+/// The folders with the blobs of a store, each with the name of their algorithm.
+fn blob_folders(disk: &dyn Disk, store: &Path) -> io::Result<Vec<(String, PathBuf)>> {
+    let (mut folders, root) = (Vec::new(), store.join("blobs"));
+    for algorithm in names_in(disk, &root)? {
+        let folder = root.join(&algorithm);
+        let shards = names_in(disk, &folder)?;
+        folders.extend(shards.into_iter().map(|shard| (algorithm.clone(), folder.join(shard))));
+    }
+    Ok(folders)
+}
+
 /// The blobs with a file in a store, in the order of their digests. One folder at a time is in memory.
 pub fn blob_files<'a>(
     disk: &'a dyn Disk,
     store: &Path,
 ) -> io::Result<impl Iterator<Item = io::Result<Digest>> + use<'a>> {
-    let list = move |path: &Path| -> io::Result<Vec<String>> {
-        let entries = match disk.list(path) {
-            // File managers leave files such as `.DS_Store` anywhere.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                Vec::new()
-            }
-            entries => entries?,
-        };
-        let mut names: Vec<_> = entries.iter().map(|entry| entry.name.display().to_string()).collect();
-        names.sort_unstable();
-        Ok(names)
-    };
-    let (mut folders, root, store) = (Vec::new(), store.join("blobs"), store.to_owned());
-    for algorithm in list(&root)? {
-        let folder = root.join(&algorithm);
-        folders.extend(list(&folder)?.into_iter().map(|shard| (algorithm.clone(), folder.join(shard))));
-    }
-    Ok(folders.into_iter().flat_map(move |(algorithm, folder)| match list(&folder) {
+    let (folders, store) = (blob_folders(disk, store)?, store.to_owned());
+    Ok(folders.into_iter().flat_map(move |(algorithm, folder)| match names_in(disk, &folder) {
         Ok(names) => {
             let digests = names.iter().filter_map(|name| Digest::parse(&format!("{algorithm}:{name}")).ok());
             // A file in another folder is no blob, and would break the order.

@@ -3,5 +3,6 @@
 pub mod backup;
 mod error;
 pub mod images;
+pub mod restored;
 
 pub use error::Error;

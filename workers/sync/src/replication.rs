@@ -124,6 +124,7 @@ pub struct Replication {
     registry: InternalRegistry,
     ledger: Arc<dyn Ledger>,
     is_serving: watch::Receiver<bool>,
+    is_live: watch::Receiver<bool>,
     started: Mutex<Vec<Started>>,
 }
 
@@ -140,15 +141,18 @@ impl GuessedTimes for Replication {
 }
 
 impl Replication {
-    /// Starts to follow the ledger, until that ends. Rules wait until the node `is_serving`.
+    /// Starts to follow the ledger, until that ends. Rules wait until the node `is_serving`. Until it `is_live`, it does
+    /// not even offer to run them.
     pub fn start(
         runtime: Runtime,
         registry: InternalRegistry,
         ledger: Arc<dyn Ledger>,
         metrics: &MetricRegistry,
         is_serving: watch::Receiver<bool>,
+        is_live: watch::Receiver<bool>,
     ) -> Arc<Self> {
-        let this = Arc::new(Self { runtime, registry, ledger, is_serving, started: Mutex::default() });
+        let this =
+            Arc::new(Self { runtime, registry, ledger, is_serving, is_live, started: Mutex::default() });
         let handler: Arc<dyn JobHandler> = this.clone();
         this.registry.jobs().handle(changes::KIND, Arc::downgrade(&handler));
         this.registry.retention().set_guessed_times(Arc::<Self>::downgrade(&this));
@@ -183,6 +187,12 @@ impl Replication {
             .then(|| Arc::new(FallThrough::new(rule.clone(), rows.clone())) as Arc<dyn Source>);
         let runner = Arc::new(Runner::new(self.runtime.clone(), self.registry.clone(), rule, rows));
         let ((stop, stopping), running) = (shutdown(), Box::pin(runner.clone().run(self.is_serving.clone())));
+        let mut is_live = self.is_live.clone();
+        let running = async move {
+            if is_live.wait_for(|is_live| *is_live).await.is_ok() {
+                running.await;
+            }
+        };
         self.runtime.spawn("replication rule", async move {
             tokio::select! {
                 biased;

@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use dockless_backup::backup::{Copied, LeftOut, Origin, Retention, destination};
+use dockless_backup::backup::{Copied, LeftOut, Origin, Retention, Round, destination};
 use dockless_config::failure::Failure;
 use dockless_registry::BACKUP_JOB;
 use dockless_rest::operations as op;
 use dockless_rest::storage::{BackupEnd, BackupSnapshot, BackupTime, MemberVolume};
 use dockless_runtime::disk::{RealDisk, remove_tree};
-use dockless_runtime::{Disk, Runtime};
+use dockless_runtime::{Disk, DiskFile, Runtime};
+use dockless_store::DataDirectory;
 
+use super::long_copy::{blocking, until_interrupted, wait_for_lock};
 use crate::NodeArgs;
 use crate::admin_client::{AdminClient, jobs};
 use crate::terminal::output;
@@ -23,7 +25,8 @@ use crate::terminal::progress::CopyBar;
 /// `dockless backup DIR`.
 #[derive(Args)]
 #[command(after_help = "\
-The node keeps serving; the backup is a snapshot from the start of the command.
+The node keeps serving; the backup is a snapshot from the start of the command, or
+a later one if the node has deleted content of that one before it was copied.
 It has the images and volumes of all members, also the blobs in a bucket, and the
 node's keys and swarm membership, but no htpasswd or configuration file. DIR must
 be empty or hold a backup of the same node. A second backup verifies the blobs in
@@ -31,7 +34,10 @@ DIR, and copies what is new or damaged.
 
 DIR keeps earlier states, which share their blobs: the one before the newest, and
 the first of each of the last seven days and four weeks that had a backup. It
-remembers other numbers. With 0 for both, it has only the newest state.
+remembers other numbers. With 0 for both, it has only the newest state. States
+that are no longer kept are removed before anything is copied.
+
+The command waits while another one uses DIR. After an interruption, it continues.
 
 A member that does not answer, and content that is damaged or that a member keeps to
 itself, is named and skipped. The command then exits with 1, and DIR keeps its last
@@ -133,10 +139,30 @@ async fn note_end(client: &mut AdminClient) {
     }
 }
 
+/// The frozen volumes of the node, which it keeps until this is dropped.
+struct FrozenVolumes {
+    directory: PathBuf,
+    _lock: Arc<dyn DiskFile>,
+}
+
+impl Drop for FrozenVolumes {
+    fn drop(&mut self) {
+        // After an error, the node removes it.
+        let _left_behind = remove_tree(&RealDisk, &self.directory);
+    }
+}
+
+/// A state that the node has prepared.
+struct Prepared {
+    origin: Origin,
+    of_members: Vec<MemberVolume>,
+    _frozen: Option<FrozenVolumes>,
+}
+
 impl Backup {
     /// Copies a running node.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let (disk, data) = (&RealDisk, self.node.data()?);
+        let data = self.node.data()?;
         let mut client = self.node.connect().await?;
         let Some(to) = &self.to else {
             let time: BackupTime =
@@ -147,65 +173,88 @@ impl Backup {
                 output::line("no further backup is expected")
             };
         };
+        // The node closes a connection that is idle, so each step has its own.
+        drop(client);
         crate::container::note_if_lost(to)?;
+        let stopped = || {
+            Failure::failed(format!(
+                "the backup has stopped; the earlier states in `{}` are intact",
+                to.display()
+            ))
+            .hint("run the same command again, which continues it")
+        };
+        until_interrupted(Box::pin(self.copy(&data, to)), stopped).await?;
+        if let Ok(mut client) = AdminClient::connect(&data).await {
+            note_end(&mut client).await;
+        }
+        Ok(())
+    }
+
+    /// Has the node write a snapshot.
+    async fn prepare(&self, data: &Path) -> Result<Prepared, Failure> {
+        let mut client = self.node.connect().await?;
         client.wait_for_jobs();
         let begin = client.ask(op::BeginBackup::at().with("swarm", true));
         let begun: BackupSnapshot = jobs::follow(&self.node, BACKUP_JOB, begin).await?;
-        let mut _held = None;
-        if let Some(volumes) = &begun.volumes {
-            let held = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;
-            _held = Some(held.map_err(|error| Failure::failed(error.to_string()))?);
+        let origin = origin_of(data, &begun);
+        // An error is ignored, because the snapshot is small and a later backup removes it.
+        let _left_behind = remove_tree(&RealDisk, &begun.directory);
+        let mut frozen = None;
+        if let Some(volumes) = begun.volumes {
+            let lock = dockless_volume::backup::hold_frozen(&Runtime::real(), &volumes.directory).await;
+            let lock = lock.map_err(|error| Failure::failed(error.to_string()))?;
+            frozen = Some(FrozenVolumes { directory: volumes.directory, _lock: lock });
         }
-        let origin = origin_of(&data, &begun);
-        // An error is ignored, because the snapshot is small and the next backup replaces it.
-        let _left_behind = remove_tree(disk, &begun.directory);
         let of_members = begun.swarm.and_then(|swarm| swarm.volumes).unwrap_or_default();
-        let done = async { self.copy(origin?, &of_members, to).await }.await;
-        // After an error, the node removes it.
-        let _left_behind = begun.volumes.map(|volumes| remove_tree(disk, &volumes.directory));
-        // The node closes a connection that was idle during a long copy.
-        if done.is_ok()
-            && let Ok(mut client) = AdminClient::connect(&data).await
-        {
-            note_end(&mut client).await;
-        }
-        done
+        Ok(Prepared { origin: origin?, of_members, _frozen: frozen })
     }
 
-    async fn copy(
-        &self,
-        mut origin: Origin,
-        of_members: &[MemberVolume],
-        place: &Path,
-    ) -> Result<(), Failure> {
-        let (disk, data): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), self.node.data()?);
-        let to = destination::open(&*disk, place, &origin)?;
-        let blobs = origin.blobs(&*disk, to.path())?;
+    /// Copies the blobs of one state after the other, until one has not lost any to the node's deletions.
+    async fn copy_blobs(&self, data: &Path, to: &Arc<DataDirectory>) -> Result<(Prepared, Round), Failure> {
+        let stored = Retention::read(&RealDisk, to.path()).map_err(not_written(to.path()))?;
+        let retention = Retention {
+            daily: self.keep_daily.unwrap_or(stored.daily),
+            weekly: self.keep_weekly.unwrap_or(stored.weekly),
+        };
+        let mut before = None;
+        loop {
+            let (prepared, to, quick) = (Box::pin(self.prepare(data)).await?, to.clone(), self.quick);
+            let (prepared, round) = blocking(move || {
+                let (disk, origin): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), &prepared.origin);
+                let failed = not_written(to.path());
+                destination::check(&*disk, &to, origin)?;
+                let blobs = origin.make_room(&disk, &to, retention).map_err(&failed)?;
+                let bar = CopyBar::of(blobs.bytes().map_err(&failed)?);
+                let round =
+                    origin.copy_round(&*disk, blobs, &to, (quick, before.as_ref()), |bytes| bar.add(bytes));
+                let round = round.map_err(&failed)?;
+                Ok((prepared, round))
+            })
+            .await?;
+            if !round.needs_another() {
+                return Ok((prepared, round));
+            }
+            before = Some(round);
+        }
+    }
+
+    async fn copy(&self, data: &Path, place: &Path) -> Result<(), Failure> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        // Before the snapshot, which must be later than that of the backup that this one waits for.
+        let to = Arc::new(wait_for_lock(place, || Ok(destination::try_lock(&RealDisk, place)?)).await?);
+        let (mut prepared, round) = self.copy_blobs(data, &to).await?;
         let volumes_place = to.path().join(dockless_volume::DIRECTORY);
-        for volume in of_members {
-            let mut lender = node::Volume { data: &data, volume };
+        for volume in &prepared.of_members {
+            let mut lender = node::Volume { data, volume };
             let names = (volume.label.as_str(), volume.name.as_str());
-            let added = origin.borrowed.add(&disk, &volumes_place, names, &mut lender, self.quick);
+            let added = prepared.origin.borrowed.add(&disk, &volumes_place, names, &mut lender, self.quick);
             Box::pin(added).await.map_err(not_written(place))?;
         }
-        self.store_retention(to.path()).map_err(not_written(place))?;
-        let (progress, quick) = (CopyBar::of(blobs.bytes().map_err(not_written(place))?), self.quick);
-        let back_up = move || origin.back_up(&disk, &blobs, &to, quick, move |bytes| progress.add(bytes));
-        // This thread drives the connections to the node meanwhile.
-        let copied = Runtime::real().blocking("copy to the backup", back_up).await;
-        let copied = copied.map_err(|lost| Failure::failed(lost.to_string()))?.map_err(not_written(place))?;
+        let (origin, quick) = (prepared.origin, self.quick);
+        let commit = move || origin.commit(&disk, round, &to, quick).map_err(not_written(to.path()));
+        let copied = blocking(commit).await?;
         let hint = "correct what is named above, and run the command again; push a damaged image again or delete it, \
                     and restore or remove a damaged volume";
         report(&copied, place, self.node.json, hint)
-    }
-
-    fn store_retention(&self, backup: &Path) -> io::Result<()> {
-        if self.keep_daily.is_none() && self.keep_weekly.is_none() {
-            return Ok(());
-        }
-        let stored = Retention::read(&RealDisk, backup)?;
-        let (daily, weekly) =
-            (self.keep_daily.unwrap_or(stored.daily), self.keep_weekly.unwrap_or(stored.weekly));
-        Retention { daily, weekly }.write(&RealDisk, backup)
     }
 }

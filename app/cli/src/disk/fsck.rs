@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use clap::Args;
 use dockless_backup::backup::{ListedBlob, Origin, blob_files, is_backup};
+use dockless_backup::restored::Unfinished;
 use dockless_config::failure::{Exit, Failure};
 use dockless_meta::{Command, Ledger as _, LedgerError, LocalLedger, Replica, View};
 use dockless_oci::digest::Hasher;
@@ -129,6 +130,7 @@ impl Fsck {
                 _ => failure,
             }
         })?;
+        Unfinished::refuse(&*runtime.disk, &data)?;
         if dockless_cluster::is_member(&*runtime.disk, &directory.raft()) {
             return Box::pin(self.check_member(&runtime, &directory)).await;
         }

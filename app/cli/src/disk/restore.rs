@@ -1,5 +1,6 @@
 //! `dockless restore`.
 
+mod live;
 mod owner;
 mod repository;
 mod states;
@@ -8,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use dockless_backup::backup::Origin;
+use dockless_backup::backup::{Copied, Origin, destination, is_node};
+use dockless_backup::restored::{Unfinished, set_may_be_drill};
 use dockless_config::failure::Failure;
 use dockless_config::units::Period;
 use dockless_node::{DETACH_FILE, restore};
@@ -18,6 +20,7 @@ use dockless_runtime::{Disk, Runtime, StateFile};
 use dockless_store::{DataDirectory, StoreError};
 
 use super::backup::{not_written, report};
+use super::long_copy::{blocking, until_interrupted, wait_for_lock};
 use crate::NodeArgs;
 use crate::terminal::output;
 use crate::terminal::progress::CopyBar;
@@ -27,10 +30,15 @@ use crate::terminal::progress::CopyBar;
 #[command(after_help = "\
 The target must hold no data yet: give a new data directory with --data, and
 start a node there afterwards. Each blob or volume that the backup lacks is named,
-the rest is restored, and the command exits with 1.
+the rest is restored, and the command exits with 1. After an interruption, no node
+starts there until the same command has finished the restore.
+
+A restored copy may be a drill, so it sends no webhooks and runs no replication
+rule. If it is the registry, add --live, or run `dockless restore --live` later.
 
 With --repository, the node of --data runs, and gets those tags of one repository
-that it lacks, with their signatures.
+that it lacks, with their signatures. Images that were deleted before the backup
+do not come back.
 
 The backup of a member of a swarm replaces that member: it joins the swarm again,
 and follows its deletions. To get deleted images back, use --repository.
@@ -45,7 +53,7 @@ Examples:
   dockless restore --from-bucket --config dockless.toml --data /var/lib/dockless")]
 pub(crate) struct Restore {
     /// The directory that `dockless backup` wrote
-    #[arg(value_name = "DIR", required_unless_present = "from_bucket")]
+    #[arg(value_name = "DIR", required_unless_present_any = ["from_bucket", "live"])]
     from: Option<PathBuf>,
     /// Recover a registry that has lost its disks from its bucket
     #[arg(long, conflicts_with_all = ["from", "previous"])]
@@ -68,6 +76,9 @@ pub(crate) struct Restore {
     /// Make a single node of the backup of a swarm member, which never meets that swarm
     #[arg(long, conflicts_with = "from_bucket")]
     outside_swarm: bool,
+    /// The restored copy is the registry, and no drill: let it send webhooks and replicate
+    #[arg(long, conflicts_with_all = ["list", "repository"])]
+    live: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -77,64 +88,118 @@ fn in_use(data: &Path) -> Failure {
         .hint("name a new directory with --data, or move the old one away")
 }
 
+/// Makes the data directory of a new node. Blocks.
+fn make_node(
+    origin: &Origin,
+    to: &DataDirectory,
+    outside_swarm: bool,
+    live: bool,
+) -> Result<Copied, Failure> {
+    let (disk, data): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), to.path());
+    let failed = not_written(data);
+    Unfinished::begin(&*disk, to, format!("{} {outside_swarm}", origin.identity(&*disk))).map_err(&failed)?;
+    set_may_be_drill(&*disk, data, !live).map_err(&failed)?;
+    let blobs = origin.blobs(&*disk, data)?;
+    if outside_swarm {
+        let marker = StateFile::marker(to.swarm().join(DETACH_FILE)).creating_directory();
+        marker.save(&*disk, &()).map_err(&failed)?;
+    } else if origin.is_member(&*disk) {
+        output::note(
+            "this is the backup of a member of a swarm: the node joins that swarm again, and follows its deletions; to get \
+             deleted images back, use --repository, or restore it into another directory with --outside-swarm",
+        );
+    }
+    let progress = CopyBar::of(blobs.bytes().map_err(&failed)?);
+    let copied = origin.copy(&disk, &blobs, to, false, move |bytes| progress.add(bytes)).map_err(&failed)?;
+    // Without its record of protection, the node might serve without logins.
+    if !copied.lacks_keys {
+        restore::mark_restored(&*disk, to)?;
+        owner::hand_over(data)?;
+        Unfinished::finish(&*disk, to).map_err(&failed)?;
+    }
+    Ok(copied)
+}
+
 impl Restore {
     /// Does what the options say.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let Some(from) = &self.from else { return Box::pin(self.recover()).await };
+        let Some(from) = &self.from else {
+            return if self.from_bucket { Box::pin(self.recover()).await } else { self.go_live().await };
+        };
         if self.list {
             return states::print(from, self.node.json);
         }
-        let origin = match (&self.date, self.older_than) {
-            (Some(date), _) => states::of_date(from, date)?,
-            (None, Some(age)) => states::older_than(from, age.0)?,
-            (None, None) => Origin::of_backup(&RealDisk, from, self.previous)?,
+        let stopped = || {
+            let left = match &self.repository {
+                Some(name) => format!("{name} may still lack images, but has no partial one"),
+                None => "no node starts in a directory that is restored in part".to_owned(),
+            };
+            Failure::failed(format!("the restore has stopped; {left}"))
+                .hint("run the same command again, which continues it")
         };
-        match &self.repository {
-            Some(name) => repository::bring_back(&self.node, from, &origin, name).await,
-            None => self.make_node(&origin),
-        }
+        until_interrupted(Box::pin(self.restore(from)), stopped).await
     }
 
-    /// Makes the data directory of a new node.
-    fn make_node(&self, origin: &Origin) -> Result<(), Failure> {
-        let to = self.open_target()?;
-        let data = to.path().to_owned();
-        let blobs = origin.blobs(&RealDisk, &data)?;
-        if self.outside_swarm {
-            // First, so that not even an interrupted restore joins the swarm.
-            let marker = StateFile::marker(to.swarm().join(DETACH_FILE)).creating_directory();
-            marker.save(&RealDisk, &()).map_err(|error| Failure::failed(error.to_string()))?;
-        } else if origin.is_member(&RealDisk) {
-            output::note(
-                "this is the backup of a member of a swarm: the node joins that swarm again, and follows its deletions; to get \
-                 deleted images back, use --repository, or restore it into another directory with --outside-swarm",
-            );
+    async fn go_live(&self) -> Result<(), Failure> {
+        if self.date.is_some() || self.older_than.is_some() || self.previous || self.outside_swarm {
+            return Err(Failure::usage("these options need a backup").hint("name its directory"));
         }
-        let progress = CopyBar::of(blobs.bytes().map_err(not_written(&data))?);
-        let copied = origin.copy(&(Arc::new(RealDisk) as Arc<dyn Disk>), &blobs, &to, false, move |bytes| {
-            progress.add(bytes)
-        });
+        Box::pin(live::confirm(&self.node)).await
+    }
+
+    async fn restore(&self, from: &Path) -> Result<(), Failure> {
+        let open = || match (&self.date, self.older_than) {
+            (Some(date), _) => states::of_date(from, date),
+            (None, Some(age)) => states::older_than(from, age.0),
+            (None, None) => Ok(Origin::of_backup(&RealDisk, from, self.previous)?),
+        };
+        let _lock = wait_for_lock(from, || Ok(destination::try_lock_to_read(&RealDisk, from))).await?;
+        let origin = open()?;
+        if let Some(name) = &self.repository {
+            return Box::pin(repository::bring_back(&self.node, from, &origin, name)).await;
+        }
+        let (to, outside_swarm, live) = (self.open_target()?, self.outside_swarm, self.live);
+        let data = to.path().to_owned();
+        let copied = blocking(move || make_node(&origin, &to, outside_swarm, live)).await?;
+        if copied.lacks_keys {
+            let hint = "no node starts without the keys that are named above: run the command again as a user who can \
+                        read them, or remove them from the backup";
+            return report(&copied, &data, self.node.json, hint);
+        }
+        self.note_drill();
         let hint = "start the node, and push the images with these blobs again; after an incomplete backup, \
                     --previous restores the last complete state into another directory";
-        let copied = copied.map_err(not_written(&data))?;
-        restore::mark_restored(&RealDisk, &to)?;
-        owner::hand_over(&data)?;
         report(&copied, &data, self.node.json, hint)
+    }
+
+    fn note_drill(&self) {
+        if !self.live {
+            output::note(
+                "this copy sends no webhooks and replicates nothing; if it is the registry and no drill, run \
+                 `dockless restore --live` with the same data directory",
+            );
+        }
     }
 
     /// Locks the data directory, which must not have a node yet.
     fn open_target(&self) -> Result<DataDirectory, Failure> {
         let (disk, data) = (&RealDisk, self.node.data()?);
-        if ["ledger", "raft"].iter().any(|name| disk.stat(&data.join(name)).is_ok()) {
-            return Err(in_use(&data));
-        }
-        DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))
+        let check = || {
+            let is_continued = matches!(Unfinished::exists(disk, &data), Ok(true));
+            let is_used = is_node(disk, &data) || (!is_continued && disk.stat(&data.join("ledger")).is_ok());
+            if is_used { Err(in_use(&data)) } else { Ok(()) }
+        };
+        check()?;
+        let to = DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))?;
+        // Another process may have used it until then.
+        check().map(|()| to)
     }
 
     /// As [`Restore::open_target`], but a node may have been started there, as a service manager does on a new disk.
     async fn open_unused_target(&self, runtime: &Runtime) -> Result<DataDirectory, Failure> {
         let (disk, data) = (&RealDisk, self.node.data()?);
         let to = DataDirectory::open(disk, &data).map_err(|error| Failure::failed(error.to_string()))?;
+        Unfinished::refuse(disk, &data)?;
         let has_ledger = disk.stat(&to.ledger()).is_ok();
         if disk.stat(&to.raft()).is_ok() || (has_ledger && !restore::is_unused(runtime, &to.ledger()).await?)
         {
@@ -160,9 +225,15 @@ impl Restore {
                 _ => "the configuration must have the bucket and the prefix of the lost registry",
             })
         };
-        let recovered =
-            restore::from_bucket(&runtime, &bucket, key.as_ref(), until_ms, &to, &refused).await?;
+        // Before the ledger, which takes effect at once.
+        set_may_be_drill(disk, data, !self.live).map_err(not_written(data))?;
+        let recovered = restore::from_bucket(&runtime, &bucket, key.as_ref(), until_ms, &to, &refused).await;
+        if recovered.is_err() {
+            set_may_be_drill(disk, data, false).map_err(not_written(data))?;
+        }
+        let recovered = recovered?;
         owner::hand_over(data)?;
+        self.note_drill();
         if self.node.json {
             output::json(&recovered)?;
         } else {

@@ -1,16 +1,17 @@
-//! Decides whether a backup may be written to a directory.
+//! Decides whether a backup may be written to a directory, and lets one command at a time use that.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::sync::Arc;
 
 use dockless_meta::snapshot;
 use dockless_oci::Digest;
 use dockless_registry::REGISTRY_ID_FILE;
-use dockless_runtime::Disk;
 use dockless_runtime::disk::read_file;
-use dockless_store::DataDirectory;
+use dockless_runtime::{Disk, DiskFile, OpenMode};
+use dockless_store::{DataDirectory, DataDirectoryError};
 
-use super::{Origin, SMALL_BYTES_MAX, blob_files, blobs_in, is_node, snapshots_in, unreadable};
+use super::{Origin, SMALL_BYTES_MAX, blob_files, blobs_in, is_backup, is_node, snapshots_in, unreadable};
 use crate::error::Error;
 
 /// Entries of a directory that counts as empty: that of a new file system, and those of an interrupted start.
@@ -19,12 +20,34 @@ const IGNORED: [&str; 3] = ["lost+found", "lock", "format.new"];
 /// Random keys, by which a node recognises its backups from before they had an id.
 const OWN_KEYS: [&str; 3] = ["keys/authority.key", "keys/token.key", "swarm/node.key"];
 
+fn refusal(path: &Path, why: &str) -> Error {
+    let message = format!("`{}` {why}; nothing was changed", path.display());
+    Error::failed(message).hint("name an empty directory for the backup")
+}
+
 /// Locks a directory that is empty, or holds an earlier backup of the same registry.
 pub fn open(disk: &dyn Disk, path: &Path, origin: &Origin) -> Result<DataDirectory, Error> {
-    let refuse = |why: &str| {
-        let message = format!("`{}` {why}; nothing was changed", path.display());
-        Error::failed(message).hint("name an empty directory for the backup")
-    };
+    let directory = try_lock(disk, path)?.ok_or_else(|| refusal(path, "is in use"))?;
+    check(disk, &directory, origin)?;
+    Ok(directory)
+}
+
+/// The lock of a backup that is being read, which keeps backups from removing its states.
+pub struct ReadLock {
+    _file: Option<Arc<dyn DiskFile>>,
+}
+
+/// `None` while another command uses the backup. One whose lock cannot be used, as on some read-only media, is read
+/// without it.
+pub fn try_lock_to_read(disk: &dyn Disk, path: &Path) -> Option<ReadLock> {
+    let file = if is_backup(disk, path) { disk.open(&path.join("lock"), OpenMode::Read).ok() } else { None };
+    let is_in_use = file.as_ref().is_some_and(|file| matches!(file.try_lock(), Ok(false)));
+    if is_in_use { None } else { Some(ReadLock { _file: file }) }
+}
+
+/// Locks a directory that is empty or a backup; `None` while another command uses it.
+pub fn try_lock(disk: &dyn Disk, path: &Path) -> Result<Option<DataDirectory>, Error> {
+    let refuse = |why: &str| refusal(path, why);
     let entries = match disk.list(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         entries => entries.map_err(|error| refuse(&format!("cannot be read ({error})")))?,
@@ -36,7 +59,16 @@ pub fn open(disk: &dyn Disk, path: &Path, origin: &Origin) -> Result<DataDirecto
     if is_node(disk, path) {
         return Err(refuse("is the data directory of a node"));
     }
-    let directory = DataDirectory::open(disk, path).map_err(|error| Error::failed(error.to_string()))?;
+    match DataDirectory::open(disk, path) {
+        Err(DataDirectoryError::Locked { .. }) => Ok(None),
+        opened => opened.map(Some).map_err(unreadable),
+    }
+}
+
+/// Fails unless a locked directory is empty, or has an earlier state of the same registry.
+pub fn check(disk: &dyn Disk, directory: &DataDirectory, origin: &Origin) -> Result<(), Error> {
+    let path = directory.path();
+    let refuse = |why: &str| refusal(path, why);
     let newest = snapshot::list(disk, &snapshots_in(path)).map_err(unreadable)?.pop();
     let hint = "if this node has lost its data, stop it and run `dockless restore`; otherwise name an empty directory";
     if !is_own(disk, path, origin, newest)? {
@@ -45,7 +77,7 @@ pub fn open(disk: &dyn Disk, path: &Path, origin: &Origin) -> Result<DataDirecto
     if newest.is_some_and(|newest| newest > origin.index) {
         return Err(refuse("holds a newer state than this node has").hint(hint));
     }
-    Ok(directory)
+    Ok(())
 }
 
 fn is_own(disk: &dyn Disk, backup: &Path, origin: &Origin, newest: Option<u64>) -> Result<bool, Error> {

@@ -3,73 +3,29 @@
 //! The backup's own directory has the newest state. Before that is replaced, its snapshot, its keys and its catalog of
 //! volumes are copied to `states/TIME`. Blobs and chunks are stored once, and stay while a state needs them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use dockless_meta::snapshot::{self, SnapshotError};
 use dockless_registry::REGISTRY_ID_FILE;
+use dockless_runtime::Disk;
 use dockless_runtime::disk::{create_dir_durable, remove_tree, rename_durable};
-use dockless_runtime::{Disk, StateFile};
 use dockless_volume::backup as volumes;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::incomplete::Incomplete;
-use super::{Copied, HAS_BUCKET, LeftOut, Origin, SMALL_BYTES_MAX, snapshots_in, unreadable};
+use super::retention::{Retention, is_misdated};
+use super::{Copied, HAS_BUCKET, LeftOut, Origin, names_in, snapshots_in, unreadable};
 use crate::error::Error;
 
 const DIRECTORY: &str = "states";
 
-/// The name of a state while it is written or removed.
+/// The name of a state while it is written.
 const UNFINISHED: &str = "states/unfinished";
 
-/// The [`Retention`], once it was changed.
-const RETENTION_FILE: &str = "states/keep.json";
-
-const DAY_MS: u64 = 24 * 3600 * 1000;
-
-/// How many earlier states a backup keeps. It is stored there, so that a run without options removes no more.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub struct Retention {
-    /// The number of days whose first state is kept. Only days with a backup count.
-    pub daily: usize,
-    /// The same for weeks.
-    pub weekly: usize,
-}
-
-impl Retention {
-    fn file(backup: &Path) -> StateFile<Self> {
-        StateFile::json(backup.join(RETENTION_FILE), SMALL_BYTES_MAX).public().creating_directory()
-    }
-
-    /// That of a backup.
-    pub fn read(disk: &dyn Disk, backup: &Path) -> io::Result<Self> {
-        Ok(Self::file(backup).load(disk)?.unwrap_or(Self { daily: 7, weekly: 4 }))
-    }
-
-    /// Makes it that of a backup.
-    pub fn write(self, disk: &dyn Disk, backup: &Path) -> io::Result<()> {
-        Self::file(backup).save(disk, &self)
-    }
-
-    /// Those of the ascending `times` that stay. The latest does, unless none is kept.
-    fn select(self, times: &[u64]) -> BTreeSet<u64> {
-        let mut kept = BTreeSet::new();
-        // The first day of 1970 was a Thursday, and weeks begin on Monday.
-        for (count, days, offset) in [(self.daily, 1, 0), (self.weekly, 7, 3)] {
-            let mut firsts = BTreeMap::new();
-            for time_ms in times {
-                firsts.entry((time_ms / DAY_MS + offset) / days).or_insert(*time_ms);
-            }
-            kept.extend(firsts.into_values().rev().take(count));
-        }
-        if !kept.is_empty() {
-            kept.extend(times.last());
-        }
-        kept
-    }
-}
+/// The extension of a state that was given up, until its blobs and chunks are removed.
+const GIVEN_UP: &str = "removed";
 
 /// A state of a backup.
 #[derive(Clone, Debug, Serialize)]
@@ -80,25 +36,34 @@ pub struct State {
     pub complete: bool,
     /// Whether an earlier release has left its blobs in the bucket.
     pub needs_bucket: bool,
+    /// Whether its time does not fit between those of the states before and after it.
+    pub misdated: bool,
+    #[serde(skip)]
+    pub(super) is_newest: bool,
     /// The directory with its snapshot.
     #[serde(skip)]
     directory: PathBuf,
 }
 
 impl State {
-    /// The states of a backup, the oldest first.
+    /// The states of a backup, in the order in which they were made.
     pub fn all(disk: &dyn Disk, backup: &Path) -> Result<Vec<Self>, Error> {
         let newest = Origin::of_backup(disk, backup, false)?;
-        let mut places = BTreeMap::new();
+        let mut places = earlier(disk, backup).map_err(unreadable)?;
         // If its snapshot is damaged, the earlier states are needed all the more.
-        places.extend(newest.time_ms().ok().map(|time_ms| (time_ms, backup.to_owned())));
-        // After an interrupted backup, the copy of the newest state is the intact one.
-        places.extend(earlier(disk, backup).map_err(unreadable)?);
+        let newest_ms = newest.time_ms().ok();
+        add_newest(&mut places, backup, newest_ms);
+        let times = Vec::from_iter(places.iter().map(|(time_ms, _)| *time_ms));
         let mut states = Vec::new();
-        for (time_ms, directory) in places {
-            let complete = Incomplete::read(disk, &directory).map_err(unreadable)?.newest.is_empty();
-            let needs_bucket = disk.stat(&directory.join(HAS_BUCKET)).is_ok();
-            states.push(Self { time_ms, complete, needs_bucket, directory });
+        for (at, (time_ms, directory)) in places.into_iter().enumerate() {
+            states.push(Self {
+                time_ms,
+                complete: Incomplete::read(disk, &directory).map_err(unreadable)?.newest.is_empty(),
+                needs_bucket: disk.stat(&directory.join(HAS_BUCKET)).is_ok(),
+                misdated: is_misdated(&times, at),
+                is_newest: newest_ms == Some(time_ms),
+                directory,
+            });
         }
         Ok(states)
     }
@@ -115,32 +80,48 @@ impl State {
     }
 }
 
-/// The directories of the earlier states, by their times.
-fn earlier(disk: &dyn Disk, backup: &Path) -> io::Result<BTreeMap<u64, PathBuf>> {
-    let directory = backup.join(DIRECTORY);
-    let entries = match disk.list(&directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        entries => entries?,
-    };
-    let mut states = BTreeMap::new();
-    for entry in entries {
-        if let Ok(time_ms) = entry.name.to_string_lossy().parse() {
-            states.insert(time_ms, directory.join(&entry.name));
-        }
+/// The time and the directory of a state.
+type Place = (u64, PathBuf);
+
+/// The earlier states, in the order of their ledgers. Unlike a clock, a ledger never goes back within one backup.
+fn earlier(disk: &dyn Disk, backup: &Path) -> io::Result<Vec<Place>> {
+    let mut states = Vec::new();
+    for name in names_in(disk, &backup.join(DIRECTORY))? {
+        let Ok(time_ms) = name.parse::<u64>() else { continue };
+        let directory = backup.join(DIRECTORY).join(name);
+        let index = snapshot::list(disk, &snapshots_in(&directory)).map_err(io::Error::other)?.pop();
+        states.push((index, (time_ms, directory)));
     }
-    Ok(states)
+    states.sort();
+    Ok(states.into_iter().map(|(_, place)| place).collect())
+}
+
+/// Adds the newest state to the earlier ones. After an interrupted backup they have its copy, which is the intact one.
+fn add_newest(places: &mut Vec<Place>, backup: &Path, newest_ms: Option<u64>) {
+    let Some(newest_ms) = newest_ms else { return };
+    let copy = places.iter().position(|(time_ms, _)| *time_ms == newest_ms).map(|at| places.remove(at));
+    places.push(copy.unwrap_or_else(|| (newest_ms, backup.to_owned())));
+}
+
+/// The newest state of a backup with its time; `None` if there is none, or its snapshot is damaged.
+fn sound_newest(disk: &dyn Disk, backup: &Path) -> io::Result<Option<(Origin, u64)>> {
+    if snapshot::list(disk, &snapshots_in(backup)).map_err(io::Error::other)?.is_empty() {
+        return Ok(None);
+    }
+    let origin = Origin::of_backup(disk, backup, false).map_err(io::Error::other)?;
+    match origin.read_lines(&mut |_| Ok(ControlFlow::Continue(()))) {
+        Err(SnapshotError::Damaged { .. }) => return Ok(None),
+        verified => verified.map_err(io::Error::other)?,
+    }
+    let time_ms = origin.time_ms().map_err(io::Error::other)?;
+    Ok(Some((origin, time_ms)))
 }
 
 /// Copies the newest state of a backup to the earlier ones, unless an interrupted backup has done that.
 pub(super) fn keep_newest(disk: &dyn Disk, backup: &Path) -> io::Result<()> {
-    let origin = Origin::of_backup(disk, backup, false).map_err(io::Error::other)?;
-    match origin.read_lines(&mut |_| Ok(ControlFlow::Continue(()))) {
-        // It cannot be restored, and must not keep the next backup from replacing it.
-        Err(SnapshotError::Damaged { .. }) => return Ok(()),
-        verified => verified.map_err(io::Error::other)?,
-    }
-    let time_ms = origin.time_ms().map_err(io::Error::other)?;
-    if earlier(disk, backup)?.contains_key(&time_ms) {
+    // A damaged one cannot be restored, and must not keep the next backup from replacing it.
+    let Some((origin, time_ms)) = sound_newest(disk, backup)? else { return Ok(()) };
+    if earlier(disk, backup)?.iter().any(|(kept_ms, _)| *kept_ms == time_ms) {
         return Ok(());
     }
     let (to, mut copied) = (backup.join(UNFINISHED), Copied::default());
@@ -161,56 +142,64 @@ pub(super) fn keep_newest(disk: &dyn Disk, backup: &Path) -> io::Result<()> {
     rename_durable(disk, &to, &backup.join(DIRECTORY).join(time_ms.to_string()))
 }
 
-/// Removes the earlier states that the [`Retention`] does not keep, and returns the directories of the others.
-pub(super) fn apply_retention(disk: &dyn Disk, backup: &Path) -> io::Result<Vec<PathBuf>> {
-    let states = earlier(disk, backup)?;
-    let kept = Retention::read(disk, backup)?.select(&Vec::from_iter(states.keys().copied()));
-    let (mut directories, unfinished) = (Vec::new(), backup.join(UNFINISHED));
-    remove_tree(disk, &unfinished)?;
-    for (time_ms, directory) in states {
-        if kept.contains(&time_ms) {
+/// Gives up the earlier states that would not stay beside a new one, before that is written. Returns the directories of
+/// the others.
+pub(super) fn give_up(
+    disk: &dyn Disk,
+    backup: &Path,
+    retention: Retention,
+    new_ms: u64,
+) -> io::Result<Vec<PathBuf>> {
+    let mut places = earlier(disk, backup)?;
+    let Some((_, newest_ms)) = sound_newest(disk, backup)? else {
+        // They are all that can be restored.
+        return Ok(places.into_iter().map(|(_, directory)| directory).collect());
+    };
+    add_newest(&mut places, backup, Some(newest_ms));
+    let mut kept = retention.select(&Vec::from_iter(places.iter().map(|(time_ms, _)| *time_ms)), new_ms);
+    kept.insert(places.len() - 1);
+    places.retain(|(_, directory)| directory != backup);
+    keep_only(disk, backup, places, |at| kept.contains(&at))
+}
+
+/// Gives up the earlier states that do not stay beside the newest one, and returns the directories of the others.
+pub(super) fn apply_retention(disk: &dyn Disk, backup: &Path, newest_ms: u64) -> io::Result<Vec<PathBuf>> {
+    let places = earlier(disk, backup)?;
+    let times = Vec::from_iter(places.iter().map(|(time_ms, _)| *time_ms));
+    let kept = Retention::read(disk, backup)?.select(&times, newest_ms);
+    keep_only(disk, backup, places, |at| kept.contains(&at))
+}
+
+/// Creates no file, because the disk may be full.
+fn keep_only(
+    disk: &dyn Disk,
+    backup: &Path,
+    places: Vec<Place>,
+    stays: impl Fn(usize) -> bool,
+) -> io::Result<Vec<PathBuf>> {
+    remove_tree(disk, &backup.join(UNFINISHED))?;
+    let mut directories = Vec::new();
+    for (at, (_, directory)) in places.into_iter().enumerate() {
+        if stays(at) {
             directories.push(directory);
         } else {
-            rename_durable(disk, &directory, &unfinished)?;
-            remove_tree(disk, &unfinished)?;
+            let given_up = directory.with_extension(GIVEN_UP);
+            remove_tree(disk, &given_up)?;
+            rename_durable(disk, &directory, &given_up)?;
+            remove_tree(disk, &snapshots_in(&given_up))?;
         }
     }
     Ok(directories)
 }
 
-/// The snapshots in the directory of an earlier state.
-pub(super) fn snapshots_of(disk: &dyn Disk, state: &Path) -> io::Result<Vec<PathBuf>> {
-    let directory = snapshots_in(state);
-    let indexes = snapshot::list(disk, &directory).map_err(io::Error::other)?;
-    Ok(indexes.into_iter().map(|index| snapshot::path_of(&directory, index)).collect())
+/// The directories of the states that were given up, and whose blobs and chunks may still be there.
+pub(super) fn given_up(disk: &dyn Disk, backup: &Path) -> io::Result<Vec<PathBuf>> {
+    let directory = backup.join(DIRECTORY);
+    let paths = names_in(disk, &directory)?.into_iter().map(|name| directory.join(name));
+    Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == GIVEN_UP)).collect())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const HOUR_MS: u64 = DAY_MS / 24;
-
-    /// The hours since a Monday that stay after backups at these.
-    fn kept(retention: Retention, hours: impl Iterator<Item = u64>) -> Vec<u64> {
-        let (monday_ms, mut times) = (4 * DAY_MS, Vec::new());
-        for hour in hours {
-            times.push(monday_ms + hour * HOUR_MS);
-            times = Vec::from_iter(retention.select(&times));
-        }
-        times.iter().map(|time_ms| (time_ms - monday_ms) / HOUR_MS).collect()
-    }
-
-    #[test]
-    fn nightly_backups_leave_seven_days_and_four_weeks() {
-        let hours = kept(Retention { daily: 7, weekly: 4 }, (0..60).map(|day| day * 24));
-        let days = Vec::from_iter(hours.iter().map(|hour| hour / 24));
-        assert_eq!(days, [35, 42, 49, 53, 54, 55, 56, 57, 58, 59]);
-    }
-
-    #[test]
-    fn many_backups_of_one_day_displace_no_other_day() {
-        assert_eq!(kept(Retention { daily: 2, weekly: 0 }, 0..70), [24, 48, 69]);
-        assert_eq!(kept(Retention { daily: 0, weekly: 0 }, 0..70), [0; 0]);
-    }
+/// Removes those directories.
+pub(super) fn forget(disk: &dyn Disk, given_up: &[PathBuf]) -> io::Result<()> {
+    given_up.iter().try_for_each(|directory| remove_tree(disk, directory))
 }

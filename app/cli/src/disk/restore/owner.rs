@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, CWD, Gid, Uid, chownat};
 pub(super) fn hand_over(data: &Path) -> Result<(), Failure> {
     change_owners(data).map_err(|error| {
         Failure::failed(format!("cannot give the files in `{}` to its owner: {error}", data.display()))
-            .hint("change their owner with `chown -R` before you start the node")
+            .hint("let root change their owner, or run the command again as that owner")
     })
 }
 

@@ -28,6 +28,7 @@ pub(super) fn print(backup: &Path, is_json: bool) -> Result<(), Failure> {
         let note = match (state.complete, state.needs_bucket) {
             (false, _) => "incomplete",
             (true, true) => "its blobs are in the bucket, unless they were deleted there",
+            (true, false) if state.misdated => "its date was wrong",
             (true, false) => "",
         };
         table.row(vec![shown(state.time_ms), age, note.to_owned()]);
@@ -43,17 +44,19 @@ pub(super) fn of_date(backup: &Path, date: &str) -> Result<Origin, Failure> {
         return Err(Failure::usage(format!("`{}` is not a date", output::visible(date)))
             .hint("write it as 2026-03-01, or as '2026-03-01 02:30'"));
     }
-    newest(backup, &format!("of {wanted} UTC"), |time_ms| shown(time_ms).starts_with(&wanted))
+    newest(backup, &format!("of {wanted} UTC"), |state| shown(state.time_ms).starts_with(&wanted))
 }
 
 pub(super) fn older_than(backup: &Path, age: Duration) -> Result<Origin, Failure> {
     let now_ms = Runtime::real().clock.unix_ms();
-    newest(backup, "that is so old", |time_ms| Duration::from_millis(now_ms.saturating_sub(time_ms)) >= age)
+    newest(backup, "that is so old", |state| {
+        !state.misdated && Duration::from_millis(now_ms.saturating_sub(state.time_ms)) >= age
+    })
 }
 
-fn newest(backup: &Path, wanted: &str, fits: impl Fn(u64) -> bool) -> Result<Origin, Failure> {
+fn newest(backup: &Path, wanted: &str, fits: impl Fn(&State) -> bool) -> Result<Origin, Failure> {
     let states = State::all(&RealDisk, backup)?;
-    let Some(state) = states.iter().rev().find(|state| fits(state.time_ms)) else {
+    let Some(state) = states.iter().rev().find(|state| fits(state)) else {
         return Err(Failure {
             exit: Exit::NotFound,
             message: format!("`{}` has no state {wanted}", backup.display()),
