@@ -20,12 +20,13 @@ use crate::scans::ScanResults;
 use crate::stored::Stored;
 
 mod catalog;
-pub(crate) mod check;
+mod check;
 mod deleted;
 pub(crate) mod gather;
 pub(crate) mod history;
 pub(crate) mod indexes;
 pub(crate) mod listing;
+pub(crate) mod lookup;
 mod objects;
 mod referrers;
 pub(crate) mod repository;
@@ -36,7 +37,7 @@ mod tags;
 
 /// Reads the repositories, tags, manifests, referrers and history of the registry, and asks other members as needed.
 ///
-/// A method returns a complete result or an error, unless it returns [`Checked`](crate::contents::check::Checked),
+/// A method returns a complete result or an error, unless it returns [`Checked`](dockless_local::Checked),
 /// which says whether entries may be missing.
 pub struct Contents {
     pub(crate) local: Arc<LocalStorage>,

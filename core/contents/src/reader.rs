@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dockless_access::Principal;
 use dockless_fetch::{ReadAhead, RequestContext};
 use dockless_local::gc::GarbageCollector;
-use dockless_local::{BlobContent, Content, Error, Manifest, Origin};
+use dockless_local::{BlobContent, Content, Error, Manifest, Missing, Origin};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::Lru;
 use dockless_trust::signatures::{self, Format, SIGNATURE_BYTES_MAX, SIGNATURES_MAX};
@@ -124,10 +124,11 @@ impl Reader {
     ) -> Result<(BlobContent, Origin, Option<Arc<str>>), Error> {
         match self.local.blob(&context.repository, digest).await {
             Err(Error::BlobUnknown) => {
-                let name = Reference::Digest(digest.clone());
                 let found = self.fetcher.blob(context, digest).await;
-                let fetched =
-                    self.fetcher.unless_unreachable(&context.repository, Some(&name), found).await?;
+                let fetched = self
+                    .fetcher
+                    .unless_unreachable(&context.repository, Missing::Blob(digest), found)
+                    .await?;
                 Ok((fetched.content, self.fetcher.sources.origin_of_blob(fetched.source), fetched.from))
             }
             here => here.map(|(content, origin)| (content, origin, None)),
@@ -147,7 +148,7 @@ impl Reader {
             return Ok(());
         }
         let found = self.fetcher.manifest_elsewhere(context, &name).await;
-        match self.fetcher.unless_unreachable(repository, Some(&name), found).await {
+        match self.fetcher.unless_unreachable(repository, Missing::Manifest(&name), found).await {
             // Keep a copy if the manifest came from a member. Also keep it if it is known to have been pushed, because
             // a local engine may have answered before the members.
             Ok((manifest, source))

@@ -1,4 +1,4 @@
-//! Resolves tags and checks whether content exists: the steps of a pull that return no content.
+//! Checks whether the blobs of an image exist: the steps of a pull or push that return no content.
 //!
 //! A *source* is a place outside this node that has images: an upstream registry, a container engine or another member.
 //! Members are the nodes that form one registry, as a cluster or as a swarm.
@@ -7,16 +7,16 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use dockless_fetch::{Fetcher, Mirror, RequestContext};
-use dockless_local::{Error, Fetch, Freshness, LocalStorage};
+use dockless_local::{Error, Fetch, LocalStorage};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
-use dockless_oci::{Digest, ImageWalk, Reference, RepositoryName};
+use dockless_oci::{Digest, ImageWalk, RepositoryName};
 use dockless_runtime::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 
 /// The number of layers that are looked for at once. In a bucket or at another member, each takes a round trip.
 const LAYERS_AT_ONCE: usize = 16;
 
-/// Finds out what the tags and digests of a repository point to, and whether they exist.
+/// Finds out whether repositories and blobs exist, on this node or at a source.
 pub struct Resolver {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -24,35 +24,10 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Updates a tag from other nodes, or from the upstream registry that the repository mirrors.
-    ///
-    /// Fails with [`Error::ManifestUnknown`] or [`Error::Denied`] if the upstream registry lacks the tag or denies
-    /// access.
-    pub fn refresh<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        reference: &'a Reference,
-    ) -> BoxFuture<'a, Result<Freshness, Error>> {
-        Box::pin(async move {
-            // A digest cannot be outdated.
-            let Reference::Tag(tag) = reference else { return Ok(Freshness::Current) };
-            let freshness =
-                self.fetcher.names.refresh(repository, Some(std::slice::from_ref(reference))).await;
-            if self.fetcher.sources.is_mirrored(repository) {
-                return self.mirror.refresh_tag(repository, tag).await;
-            }
-            // The tag is unconfirmed if this node may lack changes that its cluster has acknowledged.
-            if self.local.follows_cluster().is_err() {
-                return Ok(Freshness::Unconfirmed);
-            }
-            Ok(freshness)
-        })
-    }
-
     /// Asks the other members for a repository, and returns whether this node knows it now.
     pub fn discover<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            self.fetcher.names.refresh(repository, None).await;
+            let _incomplete = self.fetcher.names.refresh_list(repository).await;
             self.local.view().is_ok_and(|view| view.repository_exists(repository) == Ok(true))
         })
     }
@@ -159,17 +134,5 @@ impl Resolver {
             let facts = self.local.view()?.facts(repository, image)?.unwrap_or_default();
             Ok(!self.missing_layers(context, image, &facts).await?.is_empty())
         })
-    }
-
-    /// After a failed lookup, confirms that the tag or digest `name` really does not exist. If `name` is `None`,
-    /// confirms that the lists of the repository are complete.
-    ///
-    /// Fails with [`Error::Unavailable`] if unreachable members of the swarm may have what is missing.
-    pub fn confirm_absent<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        name: Option<&'a Reference>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move { self.fetcher.confirm_absent(repository, name).await })
     }
 }

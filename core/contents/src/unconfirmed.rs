@@ -56,6 +56,15 @@ impl Doubt {
         }
     }
 
+    /// Why a reader that sees no mark is refused.
+    pub(crate) fn cause(self) -> &'static str {
+        if self == Self::Cluster {
+            "this node does not follow its cluster, which may have a newer version"
+        } else {
+            "members of the swarm that may have a newer version do not answer"
+        }
+    }
+
     /// The words for people, which also are the text of the `Warning` header. Mirrors that run 0.4.0
     /// search the header for "this is the previous one".
     #[must_use]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_access::Principal;
-use dockless_local::{Error, LocalStorage, PAGE_ITEMS_MAX, Page};
+use dockless_local::{Checked, Error, LocalStorage, PAGE_ITEMS_MAX, Page};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, Lru, timeout};
 use futures_util::future::join_all;
@@ -73,7 +73,7 @@ impl SourceLists {
     /// Like [`SourceLists::available_tags`], but the upstream registry of a mirrored repository must return its whole list.
     pub async fn tags(&self, context: &RequestContext) -> Result<Vec<Tag>, Error> {
         let Some(upstream) = self.sources.upstream_of(&context.repository) else {
-            return self.available_tags(context).await;
+            return self.available_tags(context).await.with_gap().0;
         };
         Box::pin(self.visibilities.check_before_list(&context.repository)).await?;
         let listed =
@@ -111,22 +111,26 @@ impl SourceLists {
     }
 
     /// The tags that sources have for a repository, unsorted and possibly with duplicates. Sources that fail are left
-    /// out.
+    /// out, and only silent members of the swarm make the list incomplete.
     ///
     /// [`Error::NameUnknown`] if no source has the repository, [`Error::Unavailable`] if no source answered.
-    pub async fn available_tags(&self, context: &RequestContext) -> Result<Vec<Tag>, Error> {
+    pub async fn available_tags(&self, context: &RequestContext) -> Checked<Result<Vec<Tag>, Error>> {
         let is_asked = |tracked: &TrackedSource| tracked.is_asked_about(&context.repository);
         let sources = self.sources.all();
-        let collected = self.ask_all(&sources, is_asked, |tracked| tracked.source.tags(context)).await;
+        let collected =
+            self.ask_all(&sources, is_asked, |tracked| tracked.source.checked_tags(context)).await;
         let have_all_failed = collected.lists.is_empty() && !collected.problems.is_empty();
         if have_all_failed {
-            return Err(unanswered(&collected.problems));
+            return Checked::current(Err(unanswered(&collected.problems)));
         }
-        let lists: Vec<Vec<Tag>> = collected.lists.into_iter().flatten().collect();
-        if lists.is_empty() {
-            return Err(Error::NameUnknown);
+        let mut all = Checked::current(());
+        let mut lists = Vec::new();
+        for listed in collected.lists {
+            let (tags, completeness) = listed.with_gap();
+            lists.extend(tags);
+            all = all.and(completeness);
         }
-        Ok(lists.into_iter().flatten().collect())
+        all.map(|()| if lists.is_empty() { Err(Error::NameUnknown) } else { Ok(lists.concat()) })
     }
 
     /// The tags that container engines have for a repository. Engines that fail or are slow are left out.
@@ -157,13 +161,16 @@ impl SourceLists {
         principal: &Principal,
         last: Option<&str>,
         limit: usize,
-    ) -> Page<RepositoryName> {
+    ) -> Checked<Page<RepositoryName>> {
         let sources = self.sources.all();
         let mut all = Page::default();
+        let mut checked = Checked::current(());
         let mut unpaged = Vec::new();
         for tracked in sources.iter().filter(|tracked| asked(tracked.traits.kind)) {
             match tracked.source.page_of_repositories(principal, last, limit).await {
                 Some(page) => {
+                    let (page, completeness) = page.with_gap();
+                    checked = checked.and(completeness);
                     all.items.extend(page.items);
                     // The merged page is complete only as far as the source's page that ends first.
                     all.next = all.next.into_iter().chain(page.next).min();
@@ -174,7 +181,7 @@ impl SourceLists {
         let collected =
             self.ask_all(&unpaged, |_| true, |tracked| tracked.source.repositories(principal)).await;
         all.items.extend(collected.lists.into_iter().flatten());
-        all
+        checked.map(|()| all)
     }
 
     /// The catalogs of the upstream registries whose repositories can begin with `prefix`. Each catalog comes with the
@@ -194,20 +201,22 @@ impl SourceLists {
     }
 
     /// The repositories that other members of the swarm offer to everybody, and whose names begin with `prefix`.
-    pub async fn repositories_of_members(&self, prefix: &str) -> Vec<RepositoryName> {
+    pub async fn repositories_of_members(&self, prefix: &str) -> Checked<Vec<RepositoryName>> {
         let sources = self.sources.all();
+        let mut checked = Checked::current(());
         let mut all = Vec::new();
         for tracked in sources.iter().filter(|tracked| tracked.traits.kind == SourceKind::Member) {
             let mut next = Some(prefix.to_owned());
             while let Some(last) = next {
                 let page =
                     tracked.source.page_of_repositories(&Principal::Anonymous, Some(&last), PAGE_ITEMS_MAX);
-                let page = page.await.unwrap_or_default();
+                let Some((page, completeness)) = page.await.map(Checked::with_gap) else { break };
+                checked = checked.and(completeness);
                 all.extend(page.items.into_iter().filter(|name| name.as_str().starts_with(prefix)));
                 next = page.next.filter(|next| next.starts_with(prefix) && *next > last);
             }
         }
-        all
+        checked.map(|()| all)
     }
 
     /// The name of the first source that has a tag or manifest. Sources that do not answer in time are ignored.

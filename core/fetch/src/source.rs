@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_access::Principal;
-use dockless_local::{IndexDuty, Manifest};
+use dockless_local::{Checked, IndexDuty, Manifest, Page};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{Priority, Runtime, async_trait};
 use dockless_spans::PartRequest;
@@ -383,6 +383,11 @@ pub trait Source: Send + Sync {
         Ok(None)
     }
 
+    /// Like [`Source::tags`]. A source that consists of several nodes also says whether all of them have answered.
+    async fn checked_tags(&self, context: &RequestContext) -> Result<Checked<Option<Vec<Tag>>>, SourceError> {
+        self.tags(context).await.map(Checked::current)
+    }
+
     /// Whether this registry is taking a repository over from the source, so that its name is the registry's own.
     async fn hands_over(&self, _repository: &RepositoryName) -> Result<bool, SourceError> {
         Ok(false)
@@ -408,7 +413,7 @@ pub trait Source: Send + Sync {
         _principal: &Principal,
         _last: Option<&str>,
         _limit: usize,
-    ) -> Option<dockless_local::Page<RepositoryName>> {
+    ) -> Option<Checked<Page<RepositoryName>>> {
         None
     }
 

@@ -9,6 +9,7 @@
 mod actor;
 mod backups;
 mod cache;
+mod checked;
 mod collector;
 mod content;
 mod error;
@@ -34,14 +35,15 @@ mod volumes;
 pub use actor::{Actor, DeletedTags, Requester, Unsaved, Users};
 pub use backups::BackupTimes;
 pub use cache::ITEM_BYTES_MAX;
+pub use checked::{Checked, Completeness, Freshness};
 pub use collector::Collector;
 pub use content::{BlobBody, BlobContent, Manifest, ManifestHead, Origin};
 pub use error::Error;
 pub use fetch::Fetch;
 pub use keep::{Keep, Retention};
 pub use names::{
-    AnnouncedChange, AwaitedImage, BlobLink, Copies, Freshness, LatestBuild, ListOf, NameSync, Names,
-    NamesError,
+    AnnouncedChange, AwaitedImage, BlobLink, Copies, LatestBuild, Missing, NameSync, Names, NamesError,
+    TagAnswers,
 };
 pub use page::{PAGE_ITEMS_MAX, Page, scan};
 pub use quota::{QuotaUse, Quotas};

@@ -6,7 +6,6 @@
 //! on a member's machine.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dockless_meta::{LedgerError, NodeId};
 use dockless_oci::manifest::ReferenceKind;
@@ -14,21 +13,35 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::async_trait;
 use serde::{Deserialize, Serialize};
 
+use crate::checked::{Checked, Freshness};
 use crate::error::Error;
 use crate::survey::Survey;
 
-/// Whether a tag in the ledger is current.
+/// What the other members have answered about a tag. Their changes are in the ledger now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TagAnswers {
+    /// Whether every member has answered that may have acknowledged a newer change.
+    pub is_confirmed: bool,
+    /// The newest image, if its push went to a member that does not answer.
+    pub awaited: Option<AwaitedImage>,
+    /// If the ledger lacks the tag, why it may exist all the same.
+    pub may_exist: Option<NamesError>,
+}
+
+impl TagAnswers {
+    /// The answers if there is nobody to ask.
+    pub const ALONE: Self = Self { is_confirmed: true, awaited: None, may_exist: None };
+}
+
+/// What a search has not found in a repository.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
-    /// The tag is current, according to the nodes that answered.
-    Current,
-    /// Nodes that may know a newer change did not answer.
-    Unconfirmed,
-    /// The upstream registry did not answer, so it may have a newer image.
-    Stale,
-    /// Another node has more names of the repository, which are still arriving. Only a refresh of all names returns
-    /// this.
-    Partial,
+pub enum Missing<'a> {
+    /// The repository itself, or an entry of one of its lists.
+    Repository,
+    Manifest(&'a Reference),
+    Blob(&'a Digest),
+    /// A blob of a manifest that is being pushed. An upload has no replicas, so any member may have the only copy.
+    Upload(&'a Digest),
 }
 
 /// How safe an acknowledged change is.
@@ -65,17 +78,6 @@ pub enum LatestBuild {
         /// When it was built, in milliseconds since 1970.
         built_ms: u64,
     },
-}
-
-/// A list to which other members of a swarm contribute.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum ListOf {
-    /// The repositories, or the buckets of the object storage.
-    Repositories,
-    /// The tags of a repository, or the objects of a bucket.
-    Tags(RepositoryName),
-    /// The referrers of a manifest.
-    Referrers(RepositoryName, Digest),
 }
 
 /// Why other nodes cannot confirm a read or a change at present. The messages are for clients, which get 503.
@@ -171,6 +173,9 @@ pub enum NamesError {
          are gone for good with `dockless swarm forget`"
     )]
     HoldersUnreachable,
+    /// A member has content that the search has missed.
+    #[error("a member of the swarm has it, but did not send it: try again")]
+    FoundLate,
     /// A pushed manifest lacks this blob, and a member that may have taken its upload is offline or silent.
     #[error(
         "the blob {0} is not here, and may have been uploaded to a member of the swarm that is unreachable: push the \
@@ -220,14 +225,24 @@ impl From<NamesError> for Error {
 /// Exchanges changes of tags and manifests with other nodes, and merges them into the ledger.
 #[async_trait]
 pub trait Names: Send + Sync {
-    /// Asks the nodes that have a repository for the latest changes of some names, or of all. Has a timeout.
-    async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness;
+    /// Asks the nodes that have a repository for the latest change of a tag. Has a timeout, like all that follow.
+    async fn look_up_tag(&self, repository: &RepositoryName, tag: &Tag) -> TagAnswers;
 
-    /// Like [`Names::refresh`] for all names, without reusing an earlier answer. Returns whether every node that may
+    /// Asks for the latest changes of all tags. The list is [`Freshness::Unconfirmed`] if this node has a replica but
+    /// reaches no other member.
+    ///
+    /// # Errors
+    /// Why the list may lack entries.
+    async fn look_up_tags(&self, repository: &RepositoryName) -> Result<Freshness, NamesError>;
+
+    /// Merges the latest changes of some names, as far as members answer. For work that needs no verdict.
+    async fn catch_up(&self, repository: &RepositoryName, names: &[Reference]);
+
+    /// Like [`Names::look_up_tags`], without reusing an earlier answer. Returns whether every node that may
     /// have changed a name has answered.
     async fn refresh_completely(&self, repository: &RepositoryName) -> bool;
 
-    /// Like [`Names::refresh`], before this node changes the names, so that its change becomes the latest.
+    /// Like [`Names::catch_up`], before this node changes the names, so that its change becomes the latest.
     ///
     /// # Errors
     /// Why this node must not change them now.
@@ -260,37 +275,24 @@ pub trait Names: Send + Sync {
     /// Like [`Names::pushed`], for a deletion.
     async fn deleted(&self, repository: &RepositoryName) -> Result<(), NamesError>;
 
-    /// The newest image of a tag, if its latest push went to a member that does not answer.
-    fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage>;
-
     /// Whether the blobs of a repository are spread over the members, so that a replica lacks some on purpose.
     fn is_spread(&self, repository: &RepositoryName) -> bool;
 
-    /// Confirms that a name that was not found here exists on no other node. If `name` is `None`, confirms that the
-    /// lists of the repository are complete.
+    /// Confirms that what a search has not found exists on no other node.
     ///
     /// # Errors
     /// Nodes that may have it are unreachable.
     async fn confirm_absent(
         &self,
         repository: &RepositoryName,
-        name: Option<&Reference>,
+        missing: Missing<'_>,
     ) -> Result<(), NamesError>;
 
-    /// Confirms that no other node has taken the upload of a blob for which [`Names::confirm_absent`] has just
-    /// succeeded. An upload has no replicas until its manifest is pushed, so any one node may have the only copy.
+    /// Whether the members that are connected have all repositories, as far as this node can tell without asking them.
     ///
     /// # Errors
-    /// A node that may have it is unreachable.
-    fn confirm_not_uploaded(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), NamesError>;
-
-    /// Checks that a list has the entries of all members. `begun` is when the listing began, on the monotonic clock.
-    ///
-    /// Returns [`Freshness::Unconfirmed`] if this node has a replica but reaches no other member.
-    ///
-    /// # Errors
-    /// Why the list may lack entries.
-    fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError>;
+    /// Why the list of repositories may lack entries.
+    fn confirm_catalog(&self) -> Result<Freshness, NamesError>;
 
     /// Whether this node is one of only two servers in its swarm. Each of the two then has every change that the other
     /// has confirmed.
@@ -346,10 +348,13 @@ pub trait Names: Send + Sync {
 
     /// Copies the referrers of `subject` from other nodes.
     ///
-    /// # Errors
-    /// A listed referrer could not be copied, or a node that may be the only one with some referrers did not respond.
-    async fn gather_referrers(&self, repository: &RepositoryName, subject: &Digest)
-    -> Result<(), NamesError>;
+    /// The inner result fails if a listed referrer could not be copied, or if a node that may be the only one with some
+    /// referrers did not respond.
+    async fn gather_referrers(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Checked<Result<(), Error>>;
 }
 
 /// The [`Names`] of a swarm. Without a swarm, every name is current and nobody is told of changes.
@@ -357,18 +362,41 @@ pub trait Names: Send + Sync {
 pub struct NameSync(pub Option<Arc<dyn Names>>);
 
 impl NameSync {
-    /// See [`Names::refresh`].
-    pub async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness {
-        let Some(others) = &self.0 else { return Freshness::Current };
-        others.refresh(repository, names).await
+    /// See [`Names::look_up_tag`].
+    pub async fn look_up_tag(&self, repository: &RepositoryName, tag: &Tag) -> TagAnswers {
+        let Some(others) = &self.0 else { return TagAnswers::ALONE };
+        others.look_up_tag(repository, tag).await
     }
 
-    /// Refreshes all names of a repository. Fails while another node is known to have more.
-    pub async fn refresh_list(&self, repository: &RepositoryName) -> Result<(), Error> {
-        match self.refresh(repository, None).await {
-            Freshness::Partial => Err(NamesError::ListIncomplete.into()),
-            Freshness::Current | Freshness::Unconfirmed | Freshness::Stale => Ok(()),
+    /// See [`Names::look_up_tags`].
+    pub async fn look_up_tags(&self, repository: &RepositoryName) -> Result<Freshness, NamesError> {
+        let Some(others) = &self.0 else { return Ok(Freshness::Current) };
+        others.look_up_tags(repository).await
+    }
+
+    /// See [`Names::catch_up`].
+    pub async fn catch_up(&self, repository: &RepositoryName, names: &[Reference]) {
+        if let Some(others) = &self.0 {
+            others.catch_up(repository, names).await;
         }
+    }
+
+    /// Merges the changes of all tags, as far as members answer. Fails only while one is known to have more.
+    pub async fn refresh_list(&self, repository: &RepositoryName) -> Result<(), Error> {
+        match self.look_up_tags(repository).await {
+            Err(error @ NamesError::ListIncomplete) => Err(error.into()),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// See [`Names::gather_referrers`].
+    pub async fn gather_referrers(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Checked<Result<(), Error>> {
+        let Some(others) = &self.0 else { return Checked::current(Ok(())) };
+        others.gather_referrers(repository, subject).await
     }
 
     pub(crate) fn leaves_retention_to_others(&self, repository: &RepositoryName) -> bool {

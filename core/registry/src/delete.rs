@@ -12,7 +12,7 @@ use std::sync::Arc;
 use dockless_contents::{Contents, PullCounts, TaggedIndex};
 use dockless_fetch::{Fetcher, RequestContext, Swept};
 use dockless_local::gc::GarbageCollector;
-use dockless_local::{Actor, Content, Error, Fetch, LocalStorage, NamesError, scan};
+use dockless_local::{Actor, Content, Error, Fetch, LocalStorage, Missing, NamesError, scan};
 use dockless_meta::command::{Command, PutManifest, TAGS_MAX, TagCondition};
 use dockless_meta::view::View;
 use dockless_meta::{Member, NameChange, Stamp};
@@ -78,7 +78,7 @@ impl Deleter {
             {
                 return Err(Error::HeldElsewhere { by });
             }
-            self.fetcher.unless_unreachable(&context.repository, Some(reference), deleted).await
+            self.fetcher.unless_unreachable(&context.repository, Missing::Manifest(reference), deleted).await
         })
     }
 
@@ -282,7 +282,10 @@ impl Deleter {
         let mut links = self.replicas.links_elsewhere(digest, Some(repository)).await;
         links.extend(self.replicas.link(&self.local.view()?, repository, digest)?);
         if links.is_empty() {
-            return self.fetcher.unless_unreachable(repository, Some(&name), Err(Error::BlobUnknown)).await;
+            return self
+                .fetcher
+                .unless_unreachable(repository, Missing::Blob(digest), Err(Error::BlobUnknown))
+                .await;
         }
         let _announced = self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
         let parents: BTreeSet<_> = links.iter().filter_map(|link| link.referenced_by.clone()).collect();
@@ -290,7 +293,7 @@ impl Deleter {
             // Fetch the latest changes of the manifests that reference the blob. This node may know that such a
             // manifest was deleted, but not that it was pushed again later.
             let names: Vec<_> = parents.iter().cloned().map(Reference::Digest).collect();
-            self.fetcher.names.refresh(repository, Some(&names)).await;
+            self.fetcher.names.catch_up(repository, &names).await;
         }
         let view = self.local.view()?;
         for parent in parents.into_iter().chain(view.referenced_by(repository, digest)?) {

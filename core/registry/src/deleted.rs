@@ -204,7 +204,7 @@ impl Bin {
         repositories.retain(|name| is_visible(name) && !self.fetcher.sources.is_mirrored(name));
         all.retain(|entry| repositories.contains(&entry.repository));
         // Fetch the latest tag and manifest changes, so that `is_restored` sees restores on other members.
-        let refreshing = repositories.iter().map(|name| self.fetcher.names.refresh(name, None).boxed());
+        let refreshing = repositories.iter().map(|name| self.fetcher.names.look_up_tags(name).boxed());
         stream::iter(Vec::from_iter(refreshing)).buffer_unordered(REFRESHED_AT_ONCE).count().await;
         restore_times(&mut all);
         let view = self.local.view()?;

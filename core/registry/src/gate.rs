@@ -8,15 +8,14 @@
 //! cluster.
 
 mod copy;
-mod currency;
 pub(crate) mod decrypted;
 mod deltas;
 mod images;
+mod lookup;
 mod mount;
 mod names;
 mod read_back;
 mod rename;
-mod unmarked;
 
 use std::sync::{Arc, LazyLock};
 
@@ -24,7 +23,7 @@ use bytes::{Bytes, BytesMut};
 use dockless_access::{Action, Caller};
 use dockless_contents::{ClientInfo, Delivery};
 use dockless_fetch::RequestContext;
-use dockless_local::{BlobContent, Error, Manifest, ManifestHead, Origin};
+use dockless_local::{BlobContent, Error};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 
@@ -33,7 +32,6 @@ use crate::push::{PutDone, PutRequest};
 use crate::registry::Registry;
 use crate::settings::{PolicyMode, PolicyRule, holds_data};
 
-pub use self::currency::Currency;
 pub use self::names::Meaning;
 pub use self::read_back::ReadBack;
 pub use self::rename::Renamed;
@@ -51,14 +49,9 @@ pub struct Gate<'a> {
     /// The permission that reading needs.
     permission: Action,
     purpose: Purpose,
-    /// The manifest that is served instead of the one that the requested tag points to.
-    stand_in: Option<&'a Digest>,
     /// The only repository that this gate reads, if the name in the request has been resolved already.
     resolved: Option<&'a RepositoryName>,
 }
-
-/// The name of the source that had a manifest; `None` for this node.
-type SourceLabel = Option<Arc<str>>;
 
 /// Why content is read. This decides which exception from the trust policy applies.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,14 +96,7 @@ impl Registry {
     /// The gate for a caller's pulls.
     #[must_use]
     pub fn gate<'a>(&'a self, caller: &'a Caller) -> Gate<'a> {
-        Gate {
-            registry: self,
-            caller,
-            permission: Action::Pull,
-            purpose: Purpose::Pull,
-            stand_in: None,
-            resolved: None,
-        }
+        Gate { registry: self, caller, permission: Action::Pull, purpose: Purpose::Pull, resolved: None }
     }
 
     /// The gate for the node's owner, who has every permission. The trust policy applies all the same.
@@ -148,13 +134,6 @@ impl<'a> Gate<'a> {
         self.with_purpose(Purpose::ReadBack(parts))
     }
 
-    /// A gate that serves a tag's previous image, `stand_in`. The trust policy checks that image as if the tag still
-    /// pointed to it.
-    #[must_use]
-    pub fn with_stand_in(self, stand_in: Option<&'a Digest>) -> Self {
-        Self { stand_in, ..self }
-    }
-
     /// Changes the purpose, except that a gate for replication always keeps its purpose.
     fn with_purpose(self, purpose: Purpose) -> Self {
         if self.is_for_member() { self } else { Self { purpose, ..self } }
@@ -162,89 +141,6 @@ impl<'a> Gate<'a> {
 
     pub(crate) fn is_for_member(self) -> bool {
         self.purpose == Purpose::Replication
-    }
-
-    /// Whether a read counts as a use of the image. Replication does not, whether between members or between
-    /// registries.
-    fn is_use_by(self, client: &ClientInfo) -> bool {
-        !self.is_for_member() && client.agent.as_deref() != Some(dockless_fetch::REPLICATION_AGENT)
-    }
-
-    /// A manifest by tag or digest, from the repository or from a source. Counts as a pull by `client`.
-    pub fn manifest(
-        self,
-        context: &'a RequestContext,
-        reference: &'a Reference,
-        client: ClientInfo,
-    ) -> BoxFuture<'a, Result<(Manifest, Delivery), Error>> {
-        Box::pin(async move {
-            self.require(&context.repository, self.permission)?;
-            let registry = self.registry;
-            let began = self.registry.local.runtime.clock.monotonic();
-            let stand_in = self.stand_in.cloned().map(Reference::Digest);
-            let (manifest, origin) =
-                registry.fetcher.find_manifest(context, stand_in.as_ref().unwrap_or(reference)).await?;
-            if matches!(origin, Origin::Source(_)) {
-                // Fetching may have shown that a cached repository has become private.
-                self.require(&context.repository, self.permission)?;
-            }
-            let warning = self.admit_for_client(context, reference, &manifest.digest, &client).await?;
-            if self.is_use_by(&client) {
-                registry.views.reader.note_pull(context, reference, &manifest, origin, &client).await;
-            }
-            let mut delivery =
-                registry.views.reader.record_manifest(context, reference, &manifest, origin, client, began);
-            delivery.warning = warning;
-            Ok((manifest, delivery))
-        })
-    }
-
-    /// The digest, type and size of a manifest. Any permission for the repository suffices, because clients check what
-    /// exists before they push or delete.
-    pub fn manifest_head(
-        self,
-        context: &'a RequestContext,
-        reference: &'a Reference,
-        client: &'a ClientInfo,
-    ) -> BoxFuture<'a, Result<ManifestHead, Error>> {
-        Box::pin(async move {
-            let registry = self.registry;
-            let repository = &context.repository;
-            self.require_any(repository)?;
-            let stand_in = self.stand_in.cloned().map(Reference::Digest);
-            let found = registry.fetcher.find_head(context, stand_in.as_ref().unwrap_or(reference)).await;
-            let head = registry.fetcher.unless_unreachable(repository, Some(reference), found).await?;
-            self.admit_for_client(context, reference, &head.digest, client).await?;
-            // Count the request as a use, because an engine that already has the image pulls it with only a HEAD
-            // request.
-            if self.is_use_by(client) {
-                registry.views.reader.note_use(repository, reference, &head.digest).await;
-            }
-            // Remember the tag for the list of pulls, because many clients go on to pull by digest.
-            if let Reference::Tag(tag) = reference {
-                registry.views.pulls.lookups.insert((repository.clone(), head.digest.clone()), tag.clone());
-            }
-            Ok(head)
-        })
-    }
-
-    /// A manifest, with the label of its source if this node did not have it. Does not count as a pull.
-    pub fn look_up<'f>(
-        self,
-        context: &'f RequestContext,
-        reference: &'f Reference,
-    ) -> BoxFuture<'f, Result<(Manifest, SourceLabel), Error>>
-    where
-        'a: 'f,
-    {
-        Box::pin(async move {
-            self.require(&context.repository, self.permission)?;
-            let (manifest, origin) = self.registry.fetcher.find_manifest(context, reference).await?;
-            self.admit_manifest(context, reference, &manifest.digest).await?;
-            let is_from_source = matches!(origin, Origin::Source(_));
-            let label = is_from_source.then(|| self.registry.views.pulls.label(origin));
-            Ok((manifest, label))
-        })
     }
 
     /// Opens a blob from the repository or from a source; a delete does not interrupt the download. Counts as a pull by
@@ -301,7 +197,7 @@ impl<'a> Gate<'a> {
         image: &'a Digest,
     ) -> BoxFuture<'a, Result<Vec<Bytes>, Error>> {
         Box::pin(async move {
-            self.for_report().look_up(context, &Reference::Digest(image.clone())).await?;
+            self.for_report().read_manifest(context, &Reference::Digest(image.clone())).await?;
             self.registry.views.reader.read_gpg_signatures(context, image).await
         })
     }

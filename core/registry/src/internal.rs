@@ -12,6 +12,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dockless_contents::TagUse;
 use dockless_fetch::{ImageCompressor, RequestContext, Source};
 use dockless_local::{BlobContent, Error, Manifest};
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -73,13 +74,21 @@ impl InternalRegistry {
         Box::pin(async move { self.views.reader.use_manifest(context, reference).await })
     }
 
-    /// Like [`InternalRegistry::manifest`], but does not count as a use.
-    pub fn look_up<'a>(
+    /// Like [`InternalRegistry::manifest`], but does not count as a use, and fails unless a tag is confirmed.
+    pub fn read_manifest<'a>(
         &'a self,
         context: &'a RequestContext,
         reference: &'a Reference,
     ) -> BoxFuture<'a, Result<Manifest, Error>> {
-        Box::pin(async move { self.views.reader.find_manifest(context, reference).await })
+        Box::pin(async move {
+            let read = |_| self.views.reader.find_manifest(context, reference);
+            Ok(self
+                .contents()
+                .lookup(&context.repository, reference, TagUse::Unmarked, read)
+                .await?
+                .found()?
+                .0)
+        })
     }
 
     /// A blob from the repository or from a source.

@@ -53,7 +53,7 @@ pub use accounts::LedgerAccounts;
 pub use delete::{Deleter, Removed};
 pub use deleted::{Bin, BinContents, DeletedImage, Deletions, Purged, Restored};
 pub use gate::decrypted::{DECRYPTED_PREFIX, Decrypted};
-pub use gate::{Currency, Gate, Meaning, MemberRegistry, ReadBack, Renamed};
+pub use gate::{Gate, Meaning, MemberRegistry, ReadBack, Renamed};
 pub use immutable::conflicts::TagConflict;
 pub use immutable::votes::{Attempt, Vote};
 pub use immutable::{Attestation, ReceivedChange, TagGuard};
@@ -87,11 +87,11 @@ pub use dockless_access::{
 };
 pub use dockless_contents::scans::ScanScope;
 pub use dockless_contents::{
-    Author, Authors, BACKUP_JOB, ChangesPage, Checked, Classifier, ClientInfo, Completeness, Contents,
-    Delivery, DiskContent, DiskUsage, Doubt, Elsewhere, ImageSummary, ListOrder, ListQuery, Listed, MOVE_JOB,
-    NotInBucket, PULLS_MAX, PastChange, Pull, PullCount, PulledContent, REFERRERS_PAGE_BYTES_MAX,
-    REGISTRY_ID_FILE, ReferrersPage, RepositorySize, RepositoryView, Resolver, SearchTerms, Settled, Stored,
-    Superseded, TagUse, TaggedImage, UnconfirmedAnswer, UnconfirmedAnswers, jobs, kind, scans,
+    Author, Authors, BACKUP_JOB, ChangesPage, Classifier, ClientInfo, Contents, Delivery, DiskContent,
+    DiskUsage, Doubt, Elsewhere, ImageSummary, ListOrder, ListQuery, Listed, Lookup, MOVE_JOB, NotInBucket,
+    PULLS_MAX, PastChange, Pull, PullCount, PulledContent, REFERRERS_PAGE_BYTES_MAX, REGISTRY_ID_FILE,
+    ReferrersPage, RepositorySize, RepositoryView, Resolver, SearchTerms, Settled, Stored, Superseded,
+    TagUse, TaggedImage, UnconfirmedAnswer, UnconfirmedAnswers, Unknown, jobs, kind, scans,
 };
 pub use dockless_fetch::{
     ArrivingFile, BlobSender, BlobStream, BlobUpload, CopyEndpoint, CopyTarget, DELETED_HEADER,
@@ -106,11 +106,11 @@ pub use dockless_fetch::{
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_local::gc::eviction::ReplicaHolders;
 pub use dockless_local::{
-    Actor, AnnouncedChange, AwaitedImage, BackupTimes, BlobBody, BlobContent, BlobLink, Collector, Copies,
-    DeletedTags, Error, Freshness, FrozenVolumes, GuessedTimes, ImmutableTags, LatestBuild, ListOf, Manifest,
-    ManifestHead, Membership, Names, NamesError, PAGE_ITEMS_MAX, Page, Quota, QuotaUse, Requester,
-    SMALL_BYTES_MAX, ScrubStatus, SharedKeys, StorageSettings, Uploads, VolumeSize, VolumeStorage, gc,
-    is_bucket, signature_subject, signature_tags,
+    Actor, AnnouncedChange, AwaitedImage, BackupTimes, BlobBody, BlobContent, BlobLink, Checked, Collector,
+    Completeness, Copies, DeletedTags, Error, Freshness, FrozenVolumes, GuessedTimes, ImmutableTags,
+    LatestBuild, Manifest, ManifestHead, Membership, Missing, Names, NamesError, PAGE_ITEMS_MAX, Page, Quota,
+    QuotaUse, Requester, SMALL_BYTES_MAX, ScrubStatus, SharedKeys, StorageSettings, TagAnswers, Uploads,
+    VolumeSize, VolumeStorage, gc, is_bucket, signature_subject, signature_tags,
 };
 pub use dockless_local::{Survey, VolumeOfMember};
 pub use dockless_meta::BinScope;

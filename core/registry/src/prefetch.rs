@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_access::{Pattern, PatternError};
-use dockless_contents::{Reader, part_name};
+use dockless_contents::{Contents, Doubt, Reader, TagUse, part_name};
 use dockless_fetch::{Fetcher, RequestContext};
-use dockless_local::{Error, Freshness, Manifest, signature_tags};
+use dockless_local::{Error, Manifest, signature_tags};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, ImageWalk, Index, IndexEntry, Platform, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, timeout};
@@ -104,6 +104,7 @@ struct Found {
 pub struct Prefetcher {
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) reader: Arc<Reader>,
+    pub(crate) contents: Arc<Contents>,
     pub(crate) policy: Arc<TrustPolicy>,
 }
 
@@ -114,14 +115,10 @@ impl Prefetcher {
         &self,
         meant: Vec<RequestContext>,
         reference: &Reference,
-    ) -> Result<(RequestContext, Freshness, Manifest), Error> {
+    ) -> Result<(RequestContext, Manifest, Option<Doubt>), Error> {
         for context in meant {
-            let found = async {
-                let freshness = self.reader.refresh(&context.repository, reference).await?;
-                Ok((freshness, self.reader.use_manifest(&context, reference).await?))
-            };
-            match found.await {
-                Ok((freshness, manifest)) => return Ok((context, freshness, manifest)),
+            match self.look_up(&context, reference).await {
+                Ok((manifest, doubt)) => return Ok((context, manifest, doubt)),
                 Err(Error::ManifestUnknown) => {}
                 Err(error) => return Err(error),
             }
@@ -138,7 +135,7 @@ impl Prefetcher {
     ) -> BoxFuture<'a, Result<ImagePlan, Error>> {
         Box::pin(async move {
             let meant = self.reader.meant(&RequestContext::by_owner(repository), Some(reference)).await?;
-            let (context, freshness, manifest) = self.find_first(meant, reference).await?;
+            let (context, manifest, doubt) = self.find_first(meant, reference).await?;
             let mut found = Found {
                 walk: ImageWalk::new(manifest.digest.clone()),
                 entries: HashMap::new(),
@@ -146,11 +143,12 @@ impl Prefetcher {
                 blobs: Vec::new(),
                 problems: Vec::new(),
             };
-            if freshness == Freshness::Stale {
-                found.problems.push(
-                    "its registry does not answer or deliver, so the cached tag may be outdated".to_owned(),
-                );
-            }
+            found.problems.extend(doubt.map(|doubt| match doubt {
+                Doubt::Upstream => {
+                    "its registry does not answer or deliver, so the cached tag may be outdated".to_owned()
+                }
+                doubt => doubt.describe().to_owned(),
+            }));
             let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();
             found
                 .problems
@@ -172,8 +170,16 @@ impl Prefetcher {
     }
 
     async fn fetch_manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Digest, Error> {
-        self.reader.refresh(&context.repository, reference).await?;
-        Ok(self.reader.use_manifest(context, reference).await?.digest)
+        Ok(self.look_up(context, reference).await?.0.digest)
+    }
+
+    async fn look_up(
+        &self,
+        context: &RequestContext,
+        reference: &Reference,
+    ) -> Result<(Manifest, Option<Doubt>), Error> {
+        let read = |_| self.reader.use_manifest(context, reference);
+        self.contents.lookup(&context.repository, reference, TagUse::Write, read).await?.found()
     }
 
     /// Fetches a manifest, and adds its blobs to `found`. Also queues the index entries and referrers that are needed.

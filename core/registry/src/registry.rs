@@ -199,8 +199,12 @@ impl Registry {
             pusher: pusher.clone(),
             retention: retention.clone(),
         });
-        let prefetcher =
-            Arc::new(Prefetcher { fetcher: fetcher.clone(), reader: reader.clone(), policy: policy.clone() });
+        let prefetcher = Arc::new(Prefetcher {
+            fetcher: fetcher.clone(),
+            reader: reader.clone(),
+            contents: contents.clone(),
+            policy: policy.clone(),
+        });
         let indexer = Arc::new(Indexer {
             local: local.clone(),
             fetcher: fetcher.clone(),
@@ -245,7 +249,7 @@ impl Registry {
         &self.views.shared.authors
     }
 
-    /// Resolves tags and digests for pulls.
+    /// Finds out whether repositories and blobs exist.
     pub fn resolver(&self) -> &Resolver {
         &self.views.reader
     }

@@ -13,7 +13,7 @@ use dockless_contents::Reader;
 use dockless_fetch::{Fetcher, RequestContext};
 use dockless_local::gc::GarbageCollector;
 use dockless_local::gc::eviction::{Evictor, ReplicaHolders};
-use dockless_local::{Error, LocalStorage, is_bucket};
+use dockless_local::{Error, LocalStorage, Missing, is_bucket};
 use dockless_meta::{Command, Member, NameChange, Stamp, View};
 use dockless_oci::manifest::{ManifestFacts, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -78,11 +78,9 @@ impl Replicas {
             if is_linked {
                 self.local.note_missing(&digest);
             }
-            self.fetcher.confirm_absent(repository, Some(&Reference::Digest(digest.clone()))).await?;
             // Behind a load balancer or a guest, the requests of one push may have reached several members.
-            if !is_linked && let Some(others) = &self.fetcher.names.0 {
-                others.confirm_not_uploaded(repository, &digest)?;
-            }
+            let missing = if is_linked { Missing::Blob(&digest) } else { Missing::Upload(&digest) };
+            self.fetcher.confirm_absent(repository, missing).await?;
             return Err(Error::ManifestBlobUnknown(vec![digest]));
         }
         Ok(())

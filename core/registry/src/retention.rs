@@ -197,7 +197,7 @@ impl RetentionRules {
         if self.rule_of(repository).is_none() {
             return Ok(false);
         }
-        self.fetcher.names.refresh(repository, None).await;
+        let _incomplete = self.fetcher.names.refresh_list(repository).await;
         let pruner = self.gc.pruner(&(self.fetcher.clone() as _), self.local.runtime.job(USAGE_JOB));
         let repository = repository.clone();
         let tag = tag.clone();

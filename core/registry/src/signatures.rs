@@ -129,7 +129,7 @@ impl Pusher {
         pushed: &PutRequest,
         written_index: u64,
     ) -> Result<(), Error> {
-        self.reader.refresh(&context.repository, &pushed.reference).await?;
+        self.fetcher.names.catch_up(&context.repository, std::slice::from_ref(&pushed.reference)).await;
         let current = self.reader.find_manifest(context, &pushed.reference).await?;
         let Some(bytes) = merge_cosign_manifests(&pushed.bytes, &current.bytes) else { return Ok(()) };
         // Fail if the log shows that the tag was deleted after the push.

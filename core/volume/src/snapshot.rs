@@ -202,11 +202,9 @@ impl Engine {
 
     async fn find_index(&self, name: &SnapshotName) -> Result<Manifest, Error> {
         let registry = self.registry()?;
-        let found = async {
-            registry.resolver().refresh(&name.repository, &name.reference).await?;
-            registry.look_up(&RequestContext::by_owner(&name.repository), &name.reference).await
-        };
-        found.await.map_err(|error| match error {
+        let found =
+            registry.read_manifest(&RequestContext::by_owner(&name.repository), &name.reference).await;
+        found.map_err(|error| match error {
             RegistryError::ManifestUnknown | RegistryError::NameUnknown => {
                 Error::SnapshotUnknown(name.to_string())
             }

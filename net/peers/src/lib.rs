@@ -38,7 +38,6 @@ pub use peers::changes::ChangesQuery;
 pub use peers::clocks::Clocks;
 pub use peers::dangling::DanglingTags;
 pub use peers::departures::{DOUBTED_FOR_MS, Departures};
-pub use peers::gaps::{Gap, ListGaps};
 pub use peers::guest::{Guest, Host};
 pub use peers::lists::LISTED_MAX;
 pub use peers::liveness::{Asked, DOWN_AFTER, GONE_AFTER, Liveness, SILENT_AFTER};

@@ -8,7 +8,6 @@ pub(crate) mod changes;
 pub(crate) mod clocks;
 pub(crate) mod dangling;
 pub(crate) mod departures;
-pub(crate) mod gaps;
 pub(crate) mod guest;
 mod hung_disk;
 pub(crate) mod lists;
@@ -41,7 +40,6 @@ pub(crate) use self::clocks::Clocks;
 pub(crate) use self::dangling::DanglingTags;
 pub(crate) use self::departures::Departures;
 pub(crate) use self::departures::NOTICED_WITHIN;
-pub(crate) use self::gaps::{Gap, ListGaps};
 pub(crate) use self::liveness::Asked;
 pub(crate) use self::liveness::GONE_AFTER;
 pub(crate) use self::liveness::Liveness;
@@ -73,8 +71,6 @@ pub struct Peers {
     pub registry: InternalRegistry,
     /// Merges the changes of other members, except those that break a rule for immutable tags.
     pub tags: Arc<TagGuard>,
-    /// The lists of repositories or tags that may be incomplete.
-    pub gaps: ListGaps,
     /// Deleted manifests that tags still point to.
     pub dangling: DanglingTags,
     /// The sources whose images other members may pull: this machine's container engines, and another registry that

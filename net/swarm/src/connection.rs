@@ -20,8 +20,8 @@ use dockless_exchange::Pieces;
 use dockless_meta::{Member as Identity, NodeId};
 use dockless_peers::calls::HEARTBEAT_EVERY;
 use dockless_peers::{
-    Absentees, Clocks, DanglingTags, Departures, ExpiringStream, Guest, ListGaps, Liveness, Locator,
-    MemberClient, NodeStatuses, Peers, Received, Redials, Role, Sent, Settings, Sharing, Stamps, State,
+    Absentees, Clocks, DanglingTags, Departures, ExpiringStream, Guest, Liveness, Locator, MemberClient,
+    NodeStatuses, Peers, Received, Redials, Role, Sent, Settings, Sharing, Stamps, State,
 };
 use dockless_registry::{Access, InternalRegistry, Source, TagGuard};
 use dockless_runtime::metric::{Counter, Gauge};
@@ -322,7 +322,6 @@ impl Connection {
             discovery,
             sharing,
             tags: TagGuard::new(registry.clone(), is_cache)?,
-            gaps: ListGaps::default(),
             dangling: DanglingTags::default(),
             registry,
             engines,

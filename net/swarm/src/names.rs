@@ -6,7 +6,7 @@
 //!
 //! - [`recent`] and [`leases`] keep the results that make a lookup unnecessary.
 //! - [`serve`] answers the lookups of other members.
-//! - [`absence`] decides between 404 and 503.
+//! - [`absence`] decides between 404 and 503, from what [`coverage`] and [`writers`] know.
 //! - [`deletions`] announces deleted digests, because a pull by digest makes no lookup.
 //! - [`links`] finds blobs that no manifest references yet.
 //! - [`long_lists`] reads long lists of names in the background.
@@ -21,6 +21,7 @@ mod absent_holders;
 mod awaited;
 mod comparison;
 mod completeness;
+mod coverage;
 mod deletions;
 mod inventory;
 mod leases;
@@ -30,33 +31,38 @@ mod recent;
 mod referrers;
 mod serve;
 mod withdrawal;
+mod writers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::NodeId;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_meta::{NameChange, NodeId};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_overlay::{Claim, Findings, Leasing, Purpose};
-use dockless_peers::{ChangesQuery, Gap, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions};
-use dockless_registry::{Error, Freshness, ListOf, NamesError};
+use dockless_peers::{ChangesQuery, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions};
+use dockless_registry::{Error, Freshness, NamesError, TagAnswers};
 use dockless_runtime::{Lru, UnixTime, Worker};
 use dockless_transport::Member;
 
-use self::absence::{Coverage, Evidence};
 use self::absent_holders::{ANNOUNCED_WITHIN, GivenUp, READ_WITHIN};
 use self::awaited::Announcements;
+use self::coverage::Coverage;
 use self::leases::Leases;
 use self::long_lists::{Arrival, LongLists};
-use self::recent::{DONE_WITHIN, RecentQueries};
+use self::recent::{Answer, DONE_WITHIN, RecentQueries};
 use self::withdrawal::OwnAnnouncement;
+use self::writers::Writers;
 
 /// How often a node asks other members for changes in all its repositories.
 const REFRESH_EVERY: Duration = Duration::from_secs(3600);
 
 /// The answers of the members about some names.
 struct NameLookup {
-    freshness: Freshness,
+    /// Whether every member has answered that may have acknowledged a newer change.
+    is_confirmed: bool,
+    /// Whether another member has more names of the repository, which are still arriving.
+    is_partial: bool,
     /// The clocks of the members that answered, in milliseconds since 1970.
     clocks: Vec<UnixTime>,
     /// Whether no member was changing names, so that the next writer will notify this node.
@@ -72,14 +78,21 @@ struct NameLookup {
 impl NameLookup {
     /// Whether every member that may have changed a name has answered.
     fn is_complete(&self) -> bool {
-        self.freshness == Freshness::Current
+        self.is_confirmed
+            && !self.is_partial
             && self.found.silent.is_empty()
             && !self.found.lacks_holder
             && !self.coverage.holders_away
     }
 
     fn partial(self) -> Self {
-        Self { freshness: Freshness::Partial, is_reusable: false, ..self }
+        Self { is_partial: true, is_reusable: false, ..self }
+    }
+
+    fn answer(self) -> Answer {
+        // A result that rests on another member's lease says nothing about the other holders.
+        let coverage = if self.found.is_passed_on { None } else { Some(Arc::new(self.coverage)) };
+        Answer { is_confirmed: self.is_confirmed, coverage }
     }
 }
 
@@ -92,7 +105,7 @@ pub(crate) struct NameResolver {
     merged: Arc<Positions>,
     long_lists: Arc<LongLists>,
     leases: Leases,
-    evidence: Evidence,
+    writers: Writers,
     announcements: Announcements,
     /// The members for which this node has recently waited in vain.
     given_up: GivenUp,
@@ -111,50 +124,111 @@ impl NameResolver {
             merged,
             long_lists,
             leases: Leases::default(),
-            evidence: Evidence::default(),
+            writers: Writers::default(),
             announcements: Announcements::default(),
             given_up: GivenUp::default(),
             referrers_listed: Lru::default(),
         })
     }
 
-    /// See [`dockless_registry::Names::refresh`].
-    pub(crate) async fn refresh(
+    /// See [`dockless_registry::Names::look_up_tag`].
+    pub(crate) async fn look_up_tag(&self, repository: &RepositoryName, tag: &Tag) -> TagAnswers {
+        let name = Reference::Tag(tag.clone());
+        let Answer { is_confirmed, coverage } = self.update(repository, std::slice::from_ref(&name)).await;
+        let mut answers = TagAnswers { is_confirmed, ..TagAnswers::ALONE };
+        match self.peers.registry.stored().latest_change(repository, &name) {
+            Ok(Some(NameChange { target: Some(image), stamp, .. })) => {
+                answers.awaited = self.awaited_image(repository, tag, image, stamp);
+            }
+            // The upstream registry decides what exists in a mirrored repository.
+            _ if self.peers.registry.is_mirrored(repository) => {}
+            _ => {
+                answers.may_exist = Box::pin(self.confirm_tag_absent(repository, &name, coverage)).await.err()
+            }
+        }
+        answers
+    }
+
+    /// See [`dockless_registry::Names::look_up_tags`].
+    pub(crate) async fn look_up_tags(&self, repository: &RepositoryName) -> Result<Freshness, NamesError> {
+        // Only complete lists are reused.
+        if self.recent_answer(repository, None).is_some() {
+            return Ok(Freshness::Current);
+        }
+        let begun = self.peers.runtime.clock.monotonic();
+        self.dial_lost_holders(repository, &[]).await;
+        let lookup = self.read_names(repository, None).await;
+        if lookup.is_partial {
+            return Err(NamesError::ListIncomplete);
+        }
+        // After a failed merge, even a replica's list is known to be outdated.
+        if let Some(error) = lookup.coverage.merge_error {
+            return Err(NamesError::Unrecorded(error));
+        }
+        // Late members count as failed only without replication, because only then does the lookup wait for all of them.
+        let needs_all = self.peers.sharing.settings.copies == 1;
+        let failed = if needs_all { lookup.found.silent.clone() } else { BTreeSet::new() };
+        let freshness = self.completeness(repository, &lookup, &failed)?;
+        if freshness == Freshness::Current {
+            self.remember(repository, None, begun, lookup);
+        }
+        Ok(freshness)
+    }
+
+    /// See [`dockless_registry::Names::catch_up`].
+    pub(crate) async fn catch_up(&self, repository: &RepositoryName, names: &[Reference]) {
+        self.update(repository, names).await;
+    }
+
+    /// Merges the latest changes of some names, unless a lease or a recent answer makes that unnecessary.
+    async fn update(&self, repository: &RepositoryName, names: &[Reference]) -> Answer {
+        // Take the time before the lookup: writers notify only the members that have asked within the reuse period.
+        let begun = self.peers.runtime.clock.monotonic();
+        if let [name] = names
+            && self.leases.left(repository, name, begun).is_some()
+        {
+            return Answer { is_confirmed: true, coverage: None };
+        }
+        if let Some(answer) = self.asked.covering(repository, names, begun)
+            && self.locator.writers(repository).is_empty()
+        {
+            return answer;
+        }
+        Box::pin(self.ask_holders(repository, names, begun)).await
+    }
+
+    async fn ask_holders(&self, repository: &RepositoryName, names: &[Reference], begun: Duration) -> Answer {
+        let leasing = if matches!(names, [Reference::Tag(_)]) { Leasing::Takes } else { Leasing::Never };
+        self.dial_lost_holders(repository, names).await;
+        let request = LookupRequest { leasing, ..LookupRequest::new(repository, Some(names), Purpose::Read) };
+        let mut lookup = self.look_up_names(request).await;
+        if let [tag @ Reference::Tag(_)] = names {
+            Box::pin(self.await_late_holders(repository, names, "", begun + READ_WITHIN, &mut lookup)).await;
+            self.update_announcement(repository, tag, &lookup.found);
+        }
+        self.remember(repository, Some(names), begun, lookup)
+    }
+
+    /// Keeps the result of a lookup for other requests, if the next writer will notify this node.
+    fn remember(
         &self,
         repository: &RepositoryName,
         names: Option<&[Reference]>,
-    ) -> Freshness {
-        if let Some(freshness) = self.reusable(repository, names) {
-            return freshness;
+        begun: Duration,
+        lookup: NameLookup,
+    ) -> Answer {
+        let is_reusable = lookup.is_reusable;
+        let answer = lookup.answer();
+        if is_reusable {
+            self.asked.note(repository, names, begun, &answer);
         }
-        // Take the time before the lookup: writers notify only the members that have asked within the reuse period.
-        let begun = self.peers.runtime.clock.monotonic();
-        let leasing =
-            if matches!(names, Some([Reference::Tag(_)])) { Leasing::Takes } else { Leasing::Never };
-        self.dial_lost_holders(repository, names.unwrap_or_default()).await;
-        let mut answers = self
-            .look_up_names(LookupRequest { leasing, ..LookupRequest::new(repository, names, Purpose::Read) })
-            .await;
-        if let Some(names @ [tag @ Reference::Tag(_)]) = names {
-            Box::pin(self.await_late_holders(repository, names, "", begun + READ_WITHIN, &mut answers)).await;
-            self.update_announcement(repository, tag, &answers.found);
-        }
-        if names.is_none() {
-            // Late members count as failed only without replication, because only then does the lookup wait for all of
-            // them.
-            let needs_all = self.peers.sharing.settings.copies == 1;
-            let failed = if needs_all { answers.found.silent.clone() } else { BTreeSet::new() };
-            // After a failed merge, even a replica's list is known to be outdated.
-            let unrecorded = answers.coverage.merge_error.clone().map(NamesError::Unrecorded).map(Gap::Doubt);
-            if let Some(gap) = unrecorded.or_else(|| self.gap_in(repository, &answers, &failed)) {
-                self.peers.note_gap(ListOf::Tags(repository.clone()), gap);
-                return answers.freshness;
-            }
-        }
-        if answers.is_reusable {
-            self.asked.note(repository, names, begun, answers.freshness);
-        }
-        answers.freshness
+        answer
+    }
+
+    /// The answer of an earlier lookup of exactly this name, or of all names, if it still holds.
+    fn recent_answer(&self, repository: &RepositoryName, name: Option<&Reference>) -> Option<Answer> {
+        let answer = self.asked.exact(repository, name, self.peers.runtime.clock.monotonic())?;
+        self.locator.writers(repository).is_empty().then_some(answer)
     }
 
     /// See [`dockless_registry::Names::refresh_completely`].
@@ -309,15 +383,12 @@ impl NameResolver {
             swarm_size: if found.horizon.is_some() { 0 } else { outcome.swarm_size },
             merge_error,
         };
-        if purpose == Purpose::Read && !found.is_passed_on {
-            self.note_coverage(repository, names, &coverage);
-        }
-        let is_current = self.is_answered(&coverage) || self.peers.is_only_member();
-        let freshness = if is_current { Freshness::Current } else { Freshness::Unconfirmed };
+        let is_confirmed = self.is_answered(&coverage) || self.peers.is_only_member();
         // `is_passed_on` means that the result rests on another member's lease.
         let is_reusable = is_recorded && found.writers.is_empty() && !found.is_passed_on;
         NameLookup {
-            freshness,
+            is_confirmed,
+            is_partial: false,
             clocks: outcome.clocks,
             is_reusable,
             coverage,
@@ -330,18 +401,6 @@ impl NameResolver {
     /// Asks the replica holders about some names, or all names, of a repository.
     async fn read_names(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> NameLookup {
         self.look_up_names(LookupRequest::new(repository, names, Purpose::Read)).await
-    }
-
-    /// An earlier answer that still holds.
-    fn reusable(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Option<Freshness> {
-        let now = self.peers.runtime.clock.monotonic();
-        if let Some([name]) = names
-            && self.leases.left(repository, name, now).is_some()
-        {
-            return Some(Freshness::Current);
-        }
-        let fresh = self.asked.fresh(repository, names, now)?;
-        self.locator.writers(repository).is_empty().then_some(fresh)
     }
 
     /// Asks for the changes that this node may have missed, until it leaves the swarm.

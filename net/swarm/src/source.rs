@@ -10,6 +10,7 @@ use dockless_fetch::{
 };
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_peers::LISTED_MAX;
+use dockless_registry::Checked;
 use dockless_runtime::async_trait;
 
 use crate::connection::Running;
@@ -102,19 +103,28 @@ impl Source for SwarmSource {
         running.downloader.delta(request, sender).await
     }
 
+    async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
+        Ok(self.checked_tags(context).await?.with_gap().0)
+    }
+
     /// Returns the tags of images in the container engines of other members. The tags in their registries are already
     /// in this node's metadata store.
-    async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
-        let Some(running) = self.swarm.running_for(&context.repository) else { return Ok(None) };
+    async fn checked_tags(&self, context: &RequestContext) -> Result<Checked<Option<Vec<Tag>>>, SourceError> {
+        let Some(running) = self.swarm.running_for(&context.repository) else {
+            return Ok(Checked::current(None));
+        };
         let mut members = running.locator.sources_of_names(&context.repository).await;
         members.retain(|member| running.peers.may_resolve(member, &context.repository));
-        let lists = running.peers.engine_tags_of(&members, &context.repository).await;
-        let tags: Vec<Tag> = lists.iter().filter_map(|name| Tag::parse(name).ok()).collect();
-        Ok(if tags.is_empty() { None } else { Some(tags) })
+        let listed = running.peers.engine_tags_of(&members, &context.repository).await;
+        Ok(self.swarm.unless_agent(listed).map(|names| {
+            let tags: Vec<Tag> = names.iter().filter_map(|name| Tag::parse(name).ok()).collect();
+            if tags.is_empty() { None } else { Some(tags) }
+        }))
     }
 
     async fn repositories(&self, principal: &Principal) -> Result<Vec<RepositoryName>, SourceError> {
-        Ok(self.page_of_repositories(principal, None, LISTED_MAX).await.unwrap_or_default().items)
+        let page = self.page_of_repositories(principal, None, LISTED_MAX).await;
+        Ok(page.map(|page| page.with_gap().0.items).unwrap_or_default())
     }
 
     async fn page_of_repositories(
@@ -122,14 +132,14 @@ impl Source for SwarmSource {
         principal: &Principal,
         last: Option<&str>,
         limit: usize,
-    ) -> Option<Page<RepositoryName>> {
+    ) -> Option<Checked<Page<RepositoryName>>> {
         Some(match self.swarm.connection.running() {
             // An agent (a node that only caches upstream registries) lists nothing for its owner, because the other
             // members have only cached copies, which do not belong to that owner.
             Some(running) if *principal != Principal::Owner || !running.peers.sharing.settings.is_agent => {
-                running.peers.page_of_repositories(last, limit).await
+                self.swarm.unless_agent(running.peers.page_of_repositories(last, limit).await)
             }
-            _ => Page::default(),
+            _ => Checked::current(Page::default()),
         })
     }
 

@@ -31,7 +31,7 @@ pub(super) async fn about(
         row.kind == ReferenceKind::Manifest && row.held && row.platform.as_deref() != Some("unknown/unknown")
     };
     if let Some(row) = references.iter().find(is_platform)
-        && let Ok((first, _)) = gate.look_up(context, &Reference::Digest(row.digest.clone())).await
+        && let Ok((first, _)) = gate.read_manifest(context, &Reference::Digest(row.digest.clone())).await
     {
         let parsed = serde_json::from_slice(&first.bytes).unwrap_or_default();
         if kind == IMAGE {

@@ -96,7 +96,7 @@ pub fn summary<'a>(
 ) -> BoxFuture<'a, Result<Option<Summary>, ApiError>> {
     Box::pin(async move {
         let gate = registry.gate(caller).for_report();
-        let manifest = match gate.look_up(context, &Reference::Digest(digest.clone())).await {
+        let manifest = match gate.read_manifest(context, &Reference::Digest(digest.clone())).await {
             Err(Error::ManifestUnknown) => return Ok(None),
             found => found?.0,
         };
@@ -123,10 +123,7 @@ pub fn summary<'a>(
 
 /// Reads a manifest from the node or from a source.
 async fn read(call: &Call<'_>, context: &RequestContext, reference: &Reference) -> Result<Shown, Error> {
-    if !call.registry.is_mirrored(&context.repository) {
-        call.registry.resolver().refresh(&context.repository, reference).await?;
-    }
-    let (manifest, source) = call.gate().for_report().look_up(context, reference).await?;
+    let (manifest, source) = call.gate().for_report().read_manifest(context, reference).await?;
     let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
         .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
     let Manifest { digest, media_type, bytes } = manifest;

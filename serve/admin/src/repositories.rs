@@ -12,7 +12,7 @@ use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
     Completeness, Copies, Doubt, Error, Freshness, ImageSummary, Page, PullCount, Registry, RepositoryView,
-    SearchTerms,
+    SearchTerms, TagUse,
 };
 use dockless_rest::operations as op;
 use dockless_rest::repositories::{
@@ -178,13 +178,10 @@ pub(super) async fn set_tag(
         (Some(digest), None) => digest,
         (None, Some(from)) if registry.is_mirrored(source) => {
             let reference = Reference::Tag(from);
-            registry.resolver().refresh(source, &reference).await?;
-            call.gate().for_report().look_up(&call.context(source), &reference).await?.0.digest
+            call.gate().lookup(&call.context(source), &reference, TagUse::Unmarked).await?.found()?.0
         }
         (None, Some(from)) => {
-            let image = registry.contents().stored_tag(source, &from).await?.ok_or(Error::ManifestUnknown)?;
-            registry.contents().refuse_superseded(source, &from).await?;
-            image.digest
+            registry.contents().lookup_stored(source, &from, TagUse::Unmarked).await?.found()?.0.digest
         }
         _ => {
             return Err(wrong(

@@ -5,7 +5,7 @@ use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::access::Action;
 use dockless_registry::scans::{ScanResult, ScanRow, ScanState, Severity};
-use dockless_registry::{Error, RequestContext};
+use dockless_registry::{Error, RequestContext, TagUse};
 use dockless_rest::scans::{Report, RequestedScans, Scans, VulnerabilityRow};
 use dockless_runtime::BoxFuture;
 
@@ -21,7 +21,7 @@ pub fn scans<'a>(
 ) -> BoxFuture<'a, Result<Scans, ApiError>> {
     Box::pin(async move {
         let context = call.context(repository);
-        let digest = call.gate().for_report().look_up(&context, reference).await?.0.digest;
+        let (digest, _) = call.gate().lookup(&context, reference, TagUse::Unmarked).await?.found()?;
         let summary = call.registry.scans().current_scan_summary(&context, &digest).await?;
         let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
         let (name, image) = (given("scan"), given("image"));
@@ -123,14 +123,8 @@ pub fn request<'a>(
             return refused(format!("no `scan` in the configuration of this node covers {repository}"));
         }
         let context = call.context(repository);
-        let digest = call
-            .gate()
-            .with_permission(Action::Push)
-            .for_report()
-            .look_up(&context, reference)
-            .await?
-            .0
-            .digest;
+        let gate = call.gate().with_permission(Action::Push);
+        let (digest, _) = gate.lookup(&context, reference, TagUse::Unmarked).await?.found()?;
         match Box::pin(call.registry.scan_writer().rescan(&context, &digest)).await? {
             0 => refused(format!("only images are scanned, and {repository}@{digest} is not an image")),
             images => Ok(RequestedScans { repository: repository.clone(), digest, images }),

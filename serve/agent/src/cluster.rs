@@ -9,7 +9,9 @@ use dockless_common::auth::credentials::credentials;
 use dockless_common::call::Call;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX, SUPERSEDED_HEADER};
+use dockless_registry::{
+    Credentials, DELTA_SUFFIX, RequestContext, SIMILAR_SUFFIX, SUPERSEDED_HEADER, TagUse,
+};
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
@@ -111,7 +113,10 @@ impl Agent {
             // The copy of the tag is needed only while the cluster is down.
             let (registry, copy) = (call.registry.clone(), copy.clone());
             self.runtime.spawn("copy of a tag", async move {
-                let _ = registry.resolver().refresh(&copy, &Reference::Tag(tag)).await;
+                let _ = registry
+                    .owner_gate()
+                    .lookup(&RequestContext::by_owner(&copy), &Reference::Tag(tag), TagUse::Write)
+                    .await;
             });
         }
         match (&current, &known) {

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, header};
 pub fn warn_if_stale(headers: &mut HeaderMap, freshness: Freshness) {
     let text = match freshness {
         Freshness::Current => return,
-        Freshness::Unconfirmed | Freshness::Partial => {
+        Freshness::Unconfirmed => {
             "110 - \"no other member of the swarm answers: this list is that of this node, and may be incomplete\""
         }
         Freshness::Stale => {

@@ -35,7 +35,6 @@ pub(super) async fn find(
     call.require(repository, Action::Pull)?;
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
         Box::pin(async move {
-            call.gate().confirm_image(&context, reference).await?;
             let manifest = call.gate().manifest(&context, reference, call.client()).await?.0;
             Ok((manifest, context))
         })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{Action, Caller, ListOf};
+use dockless_registry::{Action, Caller, Checked};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use s3s::dto::{
     Bucket, CommonPrefix, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput,
@@ -178,10 +178,8 @@ impl Buckets {
             None => Some(BUCKETS_MAX),
         };
         let most = most.ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be at least 1"))?;
-        let listed = self.store.registry.contents().check(ListOf::Repositories, self.buckets(&caller)).await;
-        let (buckets, freshness) = listed.complete().map_err(of_registry)?;
-        self.store.registry.gate(&caller).confirm_list(freshness).map_err(of_registry)?;
-        let mut buckets = buckets?;
+        let listed = self.buckets(&caller).await?;
+        let mut buckets = self.store.registry.contents().confirmed(listed).map_err(of_registry)?;
         buckets.retain(|(name, _)| name.starts_with(prefix) && *name > after);
         let more = buckets.len() > most;
         buckets.truncate(most);
@@ -195,8 +193,9 @@ impl Buckets {
     }
 
     /// The buckets that a caller may read.
-    pub(crate) async fn buckets(&self, caller: &Caller) -> S3Result<Vec<(String, Summary)>> {
+    pub(crate) async fn buckets(&self, caller: &Caller) -> S3Result<Checked<Vec<(String, Summary)>>> {
         let elsewhere = self.store.registry.contents().repositories_of_members(NAMESPACE).await;
+        let (elsewhere, completeness) = elsewhere.map_err(of_registry)?.with_gap();
         let mut repositories: BTreeSet<RepositoryName> =
             elsewhere.into_iter().filter(|repository| name::bucket(repository).is_some()).collect();
         let view = self.store.view()?;
@@ -217,7 +216,7 @@ impl Buckets {
             Ok::<_, S3Error>(found.map(|found| (bucket.to_owned(), found)))
         });
         let found: Vec<_> = stream::iter(finding).buffered(AT_ONCE).try_collect().await?;
-        Ok(found.into_iter().flatten().take(BUCKETS_MAX).collect())
+        Ok(Checked::new(found.into_iter().flatten().take(BUCKETS_MAX).collect(), completeness))
     }
 
     pub(crate) async fn list(

@@ -43,7 +43,9 @@ impl Expiry {
     pub(crate) async fn expire(&self) -> S3Result<Expired> {
         let caller = Caller::administrator();
         let mut expired = Expired::default();
-        for (bucket, summary) in self.buckets.buckets(&caller).await? {
+        // A bucket that the list lacks has its turn in a later round.
+        let (buckets, _) = self.buckets.buckets(&caller).await?.with_gap();
+        for (bucket, summary) in buckets {
             if !summary.has_rules {
                 continue;
             }

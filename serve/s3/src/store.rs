@@ -8,7 +8,8 @@ use dockless_meta::TagCondition;
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    Access, Action, Caller, ClientInfo, Error, Gate, PutRequest, Registry, RequestContext,
+    Access, Action, Caller, ClientInfo, Error, Gate, Lookup, PutRequest, Registry, RequestContext, TagUse,
+    Unknown,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
@@ -126,8 +127,12 @@ impl ObjectStore {
         bucket: &str,
     ) -> S3Result<Option<Summary>> {
         let tag = name::tag(BUCKET, bucket, "");
-        let gate = self.registry.owner_gate();
-        gate.confirm_record(repository, &Reference::Tag(tag.clone())).await.map_err(of_registry)?;
+        let context = RequestContext::by_owner(repository);
+        let name = Reference::Tag(tag.clone());
+        let lookup = self.registry.owner_gate().lookup(&context, &name, TagUse::Record).await;
+        if lookup.and_then(Lookup::optional).map_err(of_registry)?.is_none() {
+            return Ok(None);
+        }
         let listed = self.view()?.objects(repository, BUCKET, bucket, b"", 1).map_err(of_ledger)?;
         if let Some(entry) = listed.first() {
             return Ok(Some(Summary::parse(&entry.summary)?));
@@ -167,17 +172,6 @@ impl ObjectStore {
         let reference = Reference::Tag(tag.clone());
         let mut before = None;
         loop {
-            gate.confirm_record(&context.repository, &reference).await.map_err(of_registry)?;
-            let target =
-                self.registry.stored().latest_target(&context.repository, tag).map_err(of_registry)?;
-            if target.is_none() || target == before {
-                self.registry
-                    .resolver()
-                    .confirm_absent(&context.repository, Some(&reference))
-                    .await
-                    .map_err(of_registry)?;
-                return Ok(None);
-            }
             // By its tag, because the manifest that it pointed to a moment ago may have been replaced and deleted.
             match gate.manifest(context, &reference, ClientInfo::default()).await {
                 Ok((manifest, _)) => {
@@ -185,7 +179,17 @@ impl ObjectStore {
                     return Ok(Some(Found { digest: manifest.digest, record }));
                 }
                 // The same can happen at the node that has it.
-                Err(Error::ManifestUnknown | Error::NameUnknown) => before = target,
+                Err(Error::ManifestUnknown | Error::NameUnknown) => {
+                    let target = self
+                        .registry
+                        .stored()
+                        .latest_target(&context.repository, tag)
+                        .map_err(of_registry)?;
+                    if target.is_none() || target == before {
+                        return Ok(None);
+                    }
+                    before = target;
+                }
                 Err(error) => return Err(of_registry(error)),
             }
         }
@@ -212,7 +216,14 @@ impl ObjectStore {
     ) -> S3Result<()> {
         let tag = name::tag(class, &record.name, version);
         let gate = place.gate(&self.registry);
-        gate.confirm_record(&place.repository, &Reference::Tag(tag.clone())).await.map_err(of_registry)?;
+        // A record may be replaced without being known, but not by a node whose change others would not see.
+        let lookup = gate
+            .lookup(&place.context(), &Reference::Tag(tag.clone()), TagUse::Record)
+            .await
+            .map_err(of_registry)?;
+        if let Lookup::Unknown(why @ Unknown::Unconfirmed(_)) = lookup {
+            return Err(of_registry(why.into()));
+        }
         let before = self.view()?.tag(&place.repository, &tag).map_err(of_ledger)?;
         let request = PutRequest {
             reference: Reference::Tag(tag),

@@ -8,7 +8,7 @@ use dockless_oci::index::referrers_index;
 use dockless_oci::media_type::OCI_INDEX;
 use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Reference, RepositoryName};
-use dockless_registry::{Currency, Decrypted, Error, TagUse};
+use dockless_registry::{Decrypted, Error};
 use http::{HeaderValue, Method, StatusCode, header};
 
 use super::{Answer, blobs, conditions, lists, manifests};
@@ -49,12 +49,8 @@ async fn manifest(call: &Call<'_>, decrypted: &Decrypted<'_>, reference: &str) -
         ReferenceError::Digest(error) => ApiError::digest(reference, error),
         ReferenceError::Tag(_) => Error::ManifestUnknown.into(),
     })?;
-    // The decrypted view has no fallback.
-    let doubt = match call.gate().currency(decrypted.context(), &reference, TagUse::Write).await? {
-        Currency::Refused(superseded) => return Err(manifests::refusal(superseded)),
-        currency => currency.doubt(),
-    };
-    let (manifest, delivery) = decrypted.manifest(&reference, call.client()).await?;
+    let ((manifest, delivery), doubt) =
+        manifests::answer(decrypted.manifest(&reference, call.client()).await?)?;
     let mut response = match conditions::not_modified(call, &manifest.digest) {
         Some(response) => response,
         None => reply::content(StatusCode::OK, &manifest.media_type, manifest.bytes),

@@ -10,9 +10,9 @@ use dockless_oci::reference::ReferenceError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::{
-    Copies, Currency, DELETED_HEADER, Doubt, EXPIRED_HEADER, Error, PUSHED_HEADER, PutDone, PutRequest,
-    RequestContext, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, Superseded, TAGS_PER_PUT_MAX, TagPast,
-    TagUse, WITH_EARLIER,
+    Copies, DELETED_HEADER, Doubt, EXPIRED_HEADER, Error, Lookup, PUSHED_HEADER, PutDone, PutRequest,
+    RequestContext, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, TAGS_PER_PUT_MAX, TagPast, TagUse,
+    Unknown, WITH_EARLIER,
 };
 use dockless_runtime::BoxFuture;
 use http::{HeaderValue, Method, Response, StatusCode, header};
@@ -58,17 +58,11 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         let tag_use = if is_push { TagUse::Write } else { tag_use(call) };
         let read = |context: RequestContext| -> BoxFuture<'_, _> {
             Box::pin(async move {
-                let currency = match gate.currency(&context, wanted, tag_use).await? {
-                    Currency::Refused(superseded) => return Ok(Err(superseded)),
-                    currency => currency,
-                };
-                let (gate, client) = (gate.with_stand_in(currency.stand_in()), call.client());
-                let head = gate.manifest_head(&context, wanted, &client).await?;
-                Ok(Ok((head, currency.doubt())))
+                unless_unknown(gate.manifest_head(&context, wanted, tag_use, &call.client()).await?)
             })
         };
         let found = meant::read(call, repository, Some(wanted), read).await;
-        let (head, doubt) = match found.and_then(|found| found.map_err(refusal)) {
+        let (head, doubt) = match found.and_then(answer) {
             // These clients give up on 503, so no push would succeed while members of a swarm are away.
             Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE && is_push => {
                 return Err(Error::ManifestUnknown.into());
@@ -101,19 +95,13 @@ pub(super) async fn get(call: &Call<'_>, repository: &RepositoryName, reference:
         return Ok(response);
     }
     let read = |context: RequestContext| -> BoxFuture<'_, _> {
-        Box::pin(async move {
-            let currency = match gate.currency(&context, wanted, tag_use(call)).await? {
-                Currency::Refused(superseded) => return Ok(Err(superseded)),
-                currency => currency,
-            };
-            let found =
-                gate.with_stand_in(currency.stand_in()).manifest(&context, wanted, call.client()).await?;
-            Ok(Ok((found, currency.doubt())))
-        })
+        Box::pin(
+            async move { unless_unknown(gate.pull(&context, wanted, tag_use(call), call.client()).await?) },
+        )
     };
     let found = meant::read(call, repository, Some(wanted), read).await;
     let ((manifest, delivery), doubt) =
-        found.map_err(|error| call.challenge_to_read_back(repository, error))?.map_err(refusal)?;
+        answer(found.map_err(|error| call.challenge_to_read_back(repository, error))?)?;
     let response = conditions::not_modified(call, &manifest.digest).unwrap_or_else(|| {
         let mut response = reply::content(StatusCode::OK, &manifest.media_type, manifest.bytes);
         if let Some(warning) = &delivery.warning {
@@ -132,9 +120,25 @@ fn tag_use(call: &Call<'_>) -> TagUse {
     TagUse::of_client(call.header(header::USER_AGENT))
 }
 
-pub(super) fn refusal(superseded: Superseded) -> ApiError {
-    let stage = if superseded.is_overdue { "overdue" } else { STILL_AWAITED };
-    ApiError::from(Error::from(superseded)).with(header::HeaderName::from_static(SUPERSEDED_HEADER), stage)
+/// Fails if the next repository that the name may mean is to be tried. A superseded tag is known to exist.
+fn unless_unknown<T>(lookup: Lookup<T>) -> Result<Lookup<T>, Error> {
+    match lookup {
+        Lookup::Found { .. } | Lookup::Unknown(Unknown::Superseded(_)) => Ok(lookup),
+        Lookup::Absent => Err(Error::ManifestUnknown),
+        Lookup::Unknown(why) => Err(why.into()),
+    }
+}
+
+/// The content of a lookup, or its error response. A header tells mirrors and guests that their copy is superseded.
+pub(super) fn answer<T>(lookup: Lookup<T>) -> Result<(T, Option<Doubt>), ApiError> {
+    let stage = match &lookup {
+        Lookup::Unknown(Unknown::Superseded(superseded)) if superseded.is_overdue => "overdue",
+        Lookup::Unknown(Unknown::Superseded(_)) => STILL_AWAITED,
+        _ => return Ok(lookup.found()?),
+    };
+    lookup.found().map_err(|error| {
+        ApiError::from(error).with(header::HeaderName::from_static(SUPERSEDED_HEADER), stage)
+    })
 }
 
 /// Marks the response for a tag if there is a doubt.
@@ -196,7 +200,8 @@ async fn stored(
         });
     };
     let (context, gate) = (call.context(repository), call.gate().for_report());
-    let head = gate.manifest_head(&context, &Reference::Digest(digest), &call.client()).await?;
+    let name = Reference::Digest(digest);
+    let (head, _) = gate.manifest_head(&context, &name, TagUse::Report, &call.client()).await?.found()?;
     let mut response = reply::empty(StatusCode::OK);
     reply::set(response.headers_mut(), header::CONTENT_TYPE, &head.media_type);
     response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(head.size));

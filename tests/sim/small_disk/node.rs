@@ -146,7 +146,6 @@ impl Node {
             true => Reference::parse(digest.hex()).unwrap(),
             false => Reference::Digest(digest.clone()),
         };
-        self.registry.resolver().refresh(repository, &reference).await.unwrap();
         let pulled = self.registry.owner_gate().manifest(&context, &reference, ClientInfo::default()).await;
         assert_eq!(pulled.unwrap().0.bytes, image.manifest.bytes);
     }

@@ -350,7 +350,7 @@ impl Scanner {
             return Ok(false);
         }
         let context = RequestContext::by_owner(repository);
-        let manifest = self.registry.look_up(&context, &Reference::Digest(digest.clone())).await?;
+        let manifest = self.registry.read_manifest(&context, &Reference::Digest(digest.clone())).await?;
         let is_runnable = self.registry.classifier().is_runnable(&context, &manifest).await;
         if is_runnable {
             self.registry.scans().gather_scans(repository, digest).await;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
     BlobStream, BlobUpload, Caller, CopyEndpoint, CopyTarget, DeltaAnswer, DeltaRequest, Error, Freshness,
-    InternalRegistry, Manifest, PutRequest, ReplicationEndpoint, RequestContext, SourceError, TagCondition,
-    TagPast, UploadId, UploadWriter, signature_subject,
+    InternalRegistry, Lookup, Manifest, PutRequest, ReplicationEndpoint, RequestContext, SourceError,
+    TagCondition, TagPast, TagUse, Unknown, UploadId, UploadWriter, signature_subject,
 };
 use dockless_runtime::{Clock, async_trait, timeout};
 use futures_util::stream::{self, StreamExt as _};
@@ -157,16 +157,25 @@ impl CopyEndpoint for LocalRegistry {
         is_stored: bool,
     ) -> Result<Option<Digest>, SourceError> {
         match reference {
-            Reference::Tag(tag) => match self.registry.contents().stored_tag(repository, tag).await {
-                // An absent member must not hold up every image. The next comparison finds its signatures.
-                Err(Error::Unavailable(_)) if !is_stored && signature_subject(tag).is_some() => Ok(None),
-                stored => {
-                    if !self.is_target {
-                        self.registry.contents().refuse_superseded(repository, tag).await.map_err(failed)?;
+            Reference::Tag(tag) => {
+                let tag_use = if self.is_target { TagUse::Report } else { TagUse::Write };
+                let lookup = self.registry.contents().lookup_stored(repository, tag, tag_use).await;
+                match lookup.map_err(failed)? {
+                    // An absent member must not hold up every image. The next comparison finds its signatures.
+                    Lookup::Unknown(Unknown::Unreachable(_))
+                        if !is_stored && signature_subject(tag).is_some() =>
+                    {
+                        Ok(None)
                     }
-                    Ok(stored.map_err(failed)?.map(|image| image.digest))
+                    Lookup::Found { content, doubt } => {
+                        // The copy goes on, and is reported as incomplete.
+                        self.note_list(self.is_target || doubt.is_none());
+                        Ok(Some(content.digest))
+                    }
+                    Lookup::Absent => Ok(None),
+                    Lookup::Unknown(why) => Err(failed(why)),
                 }
-            },
+            }
             Reference::Digest(digest) => {
                 let is_pushed = self.registry.contents().has_manifest(repository, digest).await;
                 Ok(is_pushed.map_err(failed)?.then(|| digest.clone()))
@@ -189,7 +198,7 @@ impl CopyEndpoint for LocalRegistry {
         reference: &Reference,
     ) -> Result<Option<Manifest>, SourceError> {
         let context = RequestContext::by_owner(repository);
-        Ok(found(self.registry.gate(&self.caller).look_up(&context, reference).await)?
+        Ok(found(self.registry.gate(&self.caller).read_manifest(&context, reference).await)?
             .map(|(manifest, _)| manifest))
     }
 

@@ -69,7 +69,10 @@ fn names(in_force: &InForce) -> Vec<String> {
 async fn repositories_below(live: &LiveSettings, name: &str) -> Result<Vec<RepositoryName>, LedgerError> {
     let prefix = format!("{name}/");
     let mut all = live.ledger.view()?.repositories(Some(&prefix), NAMED_MAX)?;
-    all.extend(live.registry.contents().repositories_of_members(&prefix).await);
+    // A member that is away leaves the upstream out for itself when it returns.
+    if let Ok(of_members) = live.registry.contents().repositories_of_members(&prefix).await {
+        all.extend(of_members.with_gap().0);
+    }
     all.retain(|repository| repository.as_str().starts_with(&prefix));
     Ok(all)
 }

@@ -2,12 +2,11 @@
 //! member nodes of the registry, upstream registries and container engines.
 
 use dockless_access::Caller;
-use dockless_local::{Error, ListOf, Page};
+use dockless_local::{Checked, Error, Page};
 use dockless_oci::RepositoryName;
 use dockless_runtime::BoxFuture;
 
 use super::Contents;
-use super::check::Checked;
 use crate::stored::catalog::SearchTerms;
 
 impl Contents {
@@ -24,7 +23,7 @@ impl Contents {
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Checked<Page<RepositoryName>>, Error>> {
         // `|_| true` selects every kind of source.
-        self.checked(ListOf::Repositories, self.stored.search_with(|_| true, caller, terms, n, last))
+        self.list_of_repositories(self.stored.search_with(|_| true, caller, terms, n, last))
     }
 
     /// All repositories, read with the permissions of an administrator.
@@ -33,15 +32,18 @@ impl Contents {
             let owner = Caller::administrator();
             let terms = SearchTerms::default();
             let mut all = Vec::new();
+            let mut checked = Checked::current(());
             let mut last = None::<String>;
             loop {
                 let page = self.stored.search_with(|_| true, &owner, &terms, None, last.as_deref()).await?;
+                let (page, completeness) = page.with_gap();
+                checked = checked.and(completeness);
                 all.extend(page.items);
-                let Some(next) = page.next else { return Ok(all) };
+                let Some(next) = page.next else { return Ok(checked.map(|()| all)) };
                 last = Some(next);
             }
         };
-        self.checked(ListOf::Repositories, Box::pin(read))
+        self.list_of_repositories(Box::pin(read))
     }
 
     /// Whether any repository begins with `name/`, or with `UPSTREAM/name/` for a mirrored registry. Reachable members
@@ -55,6 +57,7 @@ impl Contents {
         for prefix in prefixes {
             // Names are sorted, so it is enough to check the first name after the prefix.
             let next = self.stored.search_with(|_| true, &owner, &terms, Some(1), Some(&prefix)).await?;
+            let (next, _) = next.with_gap();
             if next.items.iter().any(|found| found.as_str().starts_with(&prefix)) {
                 return Ok(true);
             }

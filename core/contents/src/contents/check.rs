@@ -2,102 +2,86 @@
 //!
 //! Members are the nodes that together form a registry, as a cluster (with a leader) or as a swarm (without one).
 
-use dockless_local::{Error, Freshness, ListOf};
+use dockless_local::{Checked, Completeness, Error, Freshness, NamesError};
+use dockless_oci::RepositoryName;
 use dockless_runtime::BoxFuture;
 
 use super::Contents;
-
-/// Whether a result is complete, or why it may not be.
-pub type Completeness = Result<Freshness, Error>;
-
-/// A result that may depend on the answers of other members, together with its completeness.
-#[derive(Debug)]
-#[must_use]
-pub struct Checked<T> {
-    pub(super) found: T,
-    pub(super) completeness: Completeness,
-}
-
-impl<T> Checked<T> {
-    /// Returns the result if it is complete.
-    ///
-    /// The freshness is [`Freshness::Unconfirmed`] if the result comes from this node's own replica while the node
-    /// reaches no other member, or no leader.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if entries may be missing.
-    pub fn complete(self) -> Result<(T, Freshness), Error> {
-        Ok((self.found, self.completeness?))
-    }
-
-    /// Marks the result as incomplete if an `earlier` step failed.
-    pub(super) fn after(self, earlier: Result<(), Error>) -> Self {
-        Self { completeness: earlier.and(self.completeness), ..self }
-    }
-
-    /// Returns the result even if entries may be missing, together with its completeness. The caller should tell its
-    /// user about missing entries.
-    pub fn with_gap(self) -> (T, Completeness) {
-        (self.found, self.completeness)
-    }
-}
+use super::lookup::{Unknown, needs_mark};
+use crate::unconfirmed::Doubt;
 
 impl Contents {
-    /// Reads a list, and tells whether members that may have entries were left out.
-    pub async fn check<T>(&self, list: ListOf, read: impl Future<Output = T>) -> Checked<T> {
-        self.check_in_cluster(list, read).await.0
+    /// Returns a list for a reader that sees no mark, under the rule for a [lookup](Contents::lookup).
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if the list may be outdated, or lack entries.
+    pub fn confirmed<T>(&self, list: Checked<T>) -> Result<T, Error> {
+        let (found, freshness) = list.complete()?;
+        let doubt = match freshness {
+            Freshness::Current => return Ok(found),
+            Freshness::Stale => Doubt::Upstream,
+            Freshness::Unconfirmed if self.local.ledger.is_replicated() => Doubt::Cluster,
+            Freshness::Unconfirmed => Doubt::Members,
+        };
+        if needs_mark(doubt, self.is_one_of_two()) {
+            return Err(Unknown::Unconfirmed(doubt).into());
+        }
+        Ok(found)
     }
 
-    /// Whether this node is one of a pair of servers, each of which has everything that the other has confirmed. See
-    /// [`Names::is_one_of_two`](dockless_local::Names::is_one_of_two).
-    pub fn is_one_of_two(&self) -> bool {
-        self.fetcher.names.0.as_ref().is_some_and(|names| names.is_one_of_two())
-    }
-
-    /// Like [`Contents::check`]. While entries may be missing, an unknown repository is reported as unavailable
-    /// instead.
-    pub(super) fn checked<'a, T: Send + 'a>(
+    /// Updates the tags of a repository from the other members, and then calls `read`. While tags may be missing, an
+    /// unknown repository is reported as unavailable instead.
+    pub(super) fn list_of_tags<'a, T: Send + 'a>(
         &'a self,
-        list: ListOf,
-        read: BoxFuture<'a, Result<T, Error>>,
+        repository: &'a RepositoryName,
+        read: BoxFuture<'a, Checked<Result<T, Error>>>,
     ) -> BoxFuture<'a, Result<Checked<T>, Error>> {
         Box::pin(async move {
-            let (Checked { found, completeness }, is_behind) = self.check_in_cluster(list, read).await;
-            match (found, completeness) {
+            // The upstream registry decides what exists in a mirrored repository.
+            if self.fetcher.sources.is_mirrored(repository) {
+                self.fetcher.names.refresh_list(repository).await?;
+                return read.await.with_gap().0.map(Checked::current);
+            }
+            let of_cluster = self.catch_up_with_cluster().await;
+            let of_swarm = match self.fetcher.names.look_up_tags(repository).await {
+                Err(error @ NamesError::ListIncomplete) => return Err(error.into()),
+                completeness => completeness.map_err(Error::from),
+            };
+            let is_behind = of_cluster != Ok(Freshness::Current);
+            match read.await.and(of_swarm).and(of_cluster).with_gap() {
                 (Err(Error::NameUnknown), _) if is_behind => Err(Error::Unavailable(
                     "this node is behind its cluster: try another node, or again later".to_owned(),
                 )),
+                (Err(Error::NameUnknown), Ok(Freshness::Unconfirmed)) => Err(NamesError::NotConnected.into()),
                 (Err(Error::NameUnknown | Error::Unavailable(_)), Err(gap)) => Err(gap),
-                (found, completeness) => Ok(Checked { found: found?, completeness }),
+                (found, completeness) => Ok(Checked::new(found?, completeness)),
             }
         })
     }
 
-    /// Like `check`, but also returns whether this node may lack changes that its cluster has acknowledged.
-    async fn check_in_cluster<T>(&self, list: ListOf, read: impl Future<Output = T>) -> (Checked<T>, bool) {
-        // Skip the checks below for a mirrored repository, because the upstream registry decides what exists in it.
-        let is_mirrored = match &list {
-            ListOf::Tags(repository) | ListOf::Referrers(repository, _) => {
-                self.fetcher.sources.is_mirrored(repository)
-            }
-            ListOf::Repositories => false,
-        };
-        // Catch up before reading, because a cluster acknowledges changes without waiting for a member that is slow or
-        // has just come back.
-        let is_behind = match self.local.membership() {
-            Some(cluster) if !is_mirrored => {
-                cluster.catch_up().await.is_err() || self.local.follows_cluster().is_err()
-            }
-            _ => false,
-        };
-        let begun = self.local.runtime.clock.monotonic();
-        let found = read.await;
-        // `names` exchanges tags with the other members of a swarm, so it knows which members have answered.
-        let completeness = match &self.fetcher.names.0 {
-            _ if is_behind => Ok(Freshness::Unconfirmed),
-            Some(names) if !is_mirrored => names.confirm_list(&list, begun).map_err(Error::from),
-            _ => Ok(Freshness::Current),
-        };
-        (Checked { found, completeness }, is_behind)
+    /// Calls `read` for a list of repositories, which also depends on the members that it has not asked.
+    pub(super) fn list_of_repositories<'a, T: Send + 'a>(
+        &'a self,
+        read: BoxFuture<'a, Result<Checked<T>, Error>>,
+    ) -> BoxFuture<'a, Result<Checked<T>, Error>> {
+        Box::pin(async move {
+            let of_cluster = self.catch_up_with_cluster().await;
+            let list = read.await?.and(of_cluster);
+            Ok(match &self.fetcher.names.0 {
+                Some(names) => list.and(names.confirm_catalog().map_err(Error::from)),
+                None => list,
+            })
+        })
+    }
+
+    /// Must precede the reading of a list, because a cluster acknowledges changes without waiting for a member that is
+    /// slow or has just come back.
+    pub(super) async fn catch_up_with_cluster(&self) -> Completeness {
+        if let Some(cluster) = self.local.membership()
+            && (cluster.catch_up().await.is_err() || self.local.follows_cluster().is_err())
+        {
+            return Ok(Freshness::Unconfirmed);
+        }
+        Ok(Freshness::Current)
     }
 }

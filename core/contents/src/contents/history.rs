@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dockless_fetch::{Fetcher, RequestContext};
-use dockless_local::{Error, Freshness, LocalStorage, NamesError};
+use dockless_local::{Error, LocalStorage, NamesError};
 use dockless_meta::Keeper;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, async_trait};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::contents::Contents;
+use crate::contents::lookup::{Lookup, TagUse};
 use crate::jobs::{JobError, JobHandler, JobRequest, Jobs};
 
 /// The kind of the requests between the members of a swarm.
@@ -89,7 +90,7 @@ impl JobHandler for TagHistory {
         if let Some(fetcher) = self.fetcher.upgrade()
             && is_here
         {
-            fetcher.names.refresh(&request.repository, Some(&[Reference::Tag(tag.clone())])).await;
+            fetcher.names.catch_up(&request.repository, &[Reference::Tag(tag.clone())]).await;
         }
         Ok(json!(self.earlier(&request.repository, &tag).map_err(JobError::failed)?))
     }
@@ -105,25 +106,29 @@ impl Contents {
         repository: &'a RepositoryName,
         tag: &'a Tag,
     ) -> BoxFuture<'a, Result<Option<TaggedImage>, Error>> {
+        Box::pin(async move { self.lookup_stored(repository, tag, TagUse::Report).await?.optional() })
+    }
+
+    /// The [lookup](Contents::lookup) of a tag that was pushed to this registry. No source is asked.
+    pub fn lookup_stored<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        tag: &'a Tag,
+        tag_use: TagUse,
+    ) -> BoxFuture<'a, Result<Lookup<TaggedImage>, Error>> {
         Box::pin(async move {
-            let name = Reference::Tag(tag.clone());
-            let freshness = self.fetcher.names.refresh(repository, Some(std::slice::from_ref(&name))).await;
-            let unrecorded = &self.local.unrecorded;
-            let mut view = self.local.view()?;
-            // Confirm that no unreachable member may have the tag. Skip that if the ledger is up to date and records
-            // the deletion of the tag.
-            if unrecorded.latest_target(&view, repository, tag)?.is_none()
-                && (freshness != Freshness::Current
-                    || unrecorded.latest_change(&view, repository, &name)?.is_none())
-            {
-                drop(view);
-                self.fetcher.confirm_absent(repository, Some(&name)).await?;
-                // The confirmation may have asked the members again, and received the tag.
-                view = self.local.view()?;
-            }
-            let Some(digest) = unrecorded.latest_target(&view, repository, tag)? else { return Ok(None) };
-            let since_ms = view.tagged_since(repository, tag, &digest)?;
-            Ok(Some(TaggedImage::new(digest, since_ms, None)))
+            let read = |stand_in| async move {
+                let view = self.local.view()?;
+                let digest = match stand_in {
+                    Some(Reference::Digest(previous)) => Some(previous),
+                    _ => self.local.unrecorded.latest_target(&view, repository, tag)?,
+                };
+                let digest = digest.ok_or(Error::ManifestUnknown)?;
+                let since_ms = view.tagged_since(repository, tag, &digest)?;
+                Ok(TaggedImage::new(digest, since_ms, None))
+            };
+            let tag_use = if self.fetcher.sources.is_mirrored(repository) { TagUse::Report } else { tag_use };
+            self.lookup(repository, &Reference::Tag(tag.clone()), tag_use, read).await
         })
     }
 
@@ -138,7 +143,7 @@ impl Contents {
             if self.local.view()?.manifest_head(repository, digest)?.is_some() {
                 return Ok(true);
             }
-            self.fetcher.names.refresh(repository, Some(&[Reference::Digest(digest.clone())])).await;
+            self.fetcher.names.catch_up(repository, &[Reference::Digest(digest.clone())]).await;
             if self.reader.is_known_as_pushed(repository, digest)?
                 && !self.fetcher.sources.is_mirrored(repository)
             {
@@ -176,7 +181,7 @@ impl Contents {
             if is_known()? {
                 return Ok(true);
             }
-            self.fetcher.names.refresh(repository, Some(std::slice::from_ref(reference))).await;
+            self.fetcher.names.catch_up(repository, std::slice::from_ref(reference)).await;
             is_known()
         })
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use dockless_access::{Action, Caller};
 use dockless_fetch::Fetcher;
-use dockless_local::{Error, ListOf, PAGE_ITEMS_MAX, Page};
+use dockless_local::{Checked, Error, Freshness, PAGE_ITEMS_MAX, Page};
 use dockless_meta::View;
 use dockless_oci::{Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
@@ -24,7 +24,6 @@ use tokio::sync::Mutex;
 use self::index::{Index, Place};
 use self::search::Search;
 use crate::contents::Contents;
-use crate::contents::check::Checked;
 use crate::kind::{CANDIDATES_MAX, Category};
 use crate::stored::catalog::{SearchTerms, prefixes};
 
@@ -115,9 +114,6 @@ fn parse_cursor(text: &str) -> Option<Place> {
 #[derive(Clone, Default)]
 pub(crate) struct Listing(Arc<Mutex<Index>>);
 
-/// A page, and whether the search was complete. The error means that another member has not searched all of its images.
-type Searched = (Page<Listed>, Result<(), Error>);
-
 /// A request for one page of the index.
 struct Request {
     caller: Caller,
@@ -201,24 +197,16 @@ impl Contents {
         limit: usize,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Checked<Page<Listed>>, Error>> {
-        Box::pin(async move {
-            let Checked { found: (found, searched), completeness } =
-                self.checked(ListOf::Repositories, self.list_page(caller, query, limit, last)).await?;
-            Ok(Checked {
-                found,
-                completeness: completeness.and_then(|freshness| searched.map(|()| freshness)),
-            })
-        })
+        self.list_of_repositories(self.list_page(caller, query, limit, last))
     }
 
-    /// The page, and whether the other members have searched everything.
     fn list_page<'a>(
         &'a self,
         caller: &'a Caller,
         query: &'a ListQuery,
         limit: usize,
         last: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Searched, Error>> {
+    ) -> BoxFuture<'a, Result<Checked<Page<Listed>>, Error>> {
         Box::pin(async move {
             if !caller.may_list() {
                 return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
@@ -226,7 +214,7 @@ impl Contents {
             let limit = limit.max(1);
             let after = last.and_then(parse_cursor);
             if self.local.view()?.totals()?.repositories > INDEXED_MAX {
-                return Ok((self.list_without_index(caller, query, limit, after).await?, Ok(())));
+                return self.list_without_index(caller, query, limit, after).await;
             }
 
             // Read the page from the index of this node.
@@ -254,7 +242,7 @@ impl Contents {
             };
             let (mut items, mut end) = self.local.runtime.blocking("list of repositories", read).await??;
 
-            let mut searched = Ok(());
+            let mut checked = Checked::current(());
             let is_unranked = |(rank, _): &Place| *rank == Reverse(0);
             // Merge in the repositories that only sources have. They have rank 0, so they belong at the end of the
             // list.
@@ -264,7 +252,9 @@ impl Contents {
             {
                 let last = after.filter(is_unranked).map(|(_, name)| name.to_string());
                 let asked = if query.text.is_empty() { NAMES_ASKED } else { PAGE_ITEMS_MAX };
-                let (names, continues) = self.names_elsewhere(caller, last, asked).await;
+                let ((names, continues), completeness) =
+                    self.names_elsewhere(caller, last, asked).await.with_gap();
+                checked = checked.and(completeness);
                 let read_until =
                     if continues { names.last().map(|name| (Reverse(0), name.clone())) } else { None };
                 // End the page at the earlier of two positions: how far the index was read, and how far the sources
@@ -273,7 +263,9 @@ impl Contents {
                 let search = Search::of_names(&query.text);
                 let mut elsewhere = HashMap::new();
                 if !query.text.trim().is_empty() {
+                    let searched;
                     (elsewhere, searched) = self.search_elsewhere(&query.text, &names).await;
+                    checked = checked.and(searched.map(|()| Freshness::Current));
                 }
                 let view = self.local.view()?;
                 let items_max = items.len() + limit + 1;
@@ -301,7 +293,7 @@ impl Contents {
                     end = items.last().map(|last| last.place.clone());
                 }
             }
-            Ok((Page { items, next: end.as_ref().map(cursor) }, searched))
+            Ok(checked.map(|()| Page { items, next: end.as_ref().map(cursor) }))
         })
     }
 
@@ -311,21 +303,24 @@ impl Contents {
         caller: &Caller,
         mut last: Option<String>,
         asked: usize,
-    ) -> (Vec<RepositoryName>, bool) {
+    ) -> Checked<(Vec<RepositoryName>, bool)> {
+        let mut checked = Checked::current(());
         for _ in 0..EXAMINED_MAX / asked {
-            let Page { mut items, next } =
+            let page =
                 self.fetcher.lists.repositories(|_| true, &caller.principal(), last.as_deref(), asked).await;
+            let (Page { mut items, next }, completeness) = page.with_gap();
+            checked = checked.and(completeness);
             let is_within =
                 |name: &str| Some(name) > last.as_deref() && next.as_deref().is_none_or(|next| name <= next);
             items.retain(|name| is_within(name.as_str()) && caller.sees(name));
             if next.is_none() || !items.is_empty() {
                 items.sort_unstable();
                 items.dedup();
-                return (items, next.is_some());
+                return checked.map(|()| (items, next.is_some()));
             }
             last = next;
         }
-        (Vec::new(), false)
+        checked.map(|()| (Vec::new(), false))
     }
 
     async fn list_without_index(
@@ -334,7 +329,7 @@ impl Contents {
         query: &ListQuery,
         limit: usize,
         after: Option<Place>,
-    ) -> Result<Page<Listed>, Error> {
+    ) -> Result<Checked<Page<Listed>>, Error> {
         if query.category.is_some() {
             return Err(Error::Unavailable(format!(
                 "more than {INDEXED_MAX} repositories are listed only by name"
@@ -342,9 +337,8 @@ impl Contents {
         }
         let terms = SearchTerms::new(&query.text);
         let last = after.as_ref().map(|(_, name)| name.as_str());
-        let Page { items, next } =
-            self.stored.search_with(|_| true, caller, &terms, Some(limit), last).await?;
-        Ok(Page {
+        let page = self.stored.search_with(|_| true, caller, &terms, Some(limit), last).await?;
+        Ok(page.map(|Page { items, next }| Page {
             items: items
                 .into_iter()
                 .filter(|name| query.admits(&self.fetcher, name))
@@ -352,6 +346,6 @@ impl Contents {
                 .collect(),
             // The cursor is `RANK:NAME`, and every rank is 0 here.
             next: next.map(|name| format!("0:{name}")),
-        })
+        }))
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, Freshness, scan};
+use dockless_local::{Checked, Error, Missing, scan};
 use dockless_meta::is_object_tag;
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -25,35 +25,33 @@ const AT_ONCE: usize = 32;
 impl Contents {
     /// The repositories that other members offer and whose names begin with `prefix`. The list is unsorted, and may
     /// contain duplicates.
-    pub fn repositories_of_members<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Vec<RepositoryName>> {
-        Box::pin(async move {
+    pub fn repositories_of_members<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Checked<Vec<RepositoryName>>, Error>> {
+        self.list_of_repositories(Box::pin(async move {
             // `names` exchanges tags with other nodes. Without it, there is nobody to ask.
             if self.fetcher.names.0.is_none() {
-                return Vec::new();
+                return Ok(Checked::current(Vec::new()));
             }
-            self.fetcher.lists.repositories_of_members(prefix).await
-        })
+            Ok(self.fetcher.lists.repositories_of_members(prefix).await)
+        }))
     }
 
-    /// Updates this node's list of the objects in a repository with the objects of other nodes. Returns the same
-    /// freshness as [`Checked::complete`](crate::contents::check::Checked::complete).
+    /// Updates this node's list of the objects in a repository with the objects of other nodes.
     ///
     /// Fails with [`Error::Unavailable`] if unreachable nodes may have objects that the list would lack.
-    pub fn gather_objects<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-    ) -> BoxFuture<'a, Result<Freshness, Error>> {
+    pub fn gather_objects<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if self.fetcher.names.0.is_none() {
-                return Ok(Freshness::Current);
+                return Ok(());
             }
-            let (_, freshness) = self.repository(repository).await?.complete()?;
-            self.fetcher.confirm_absent(repository, None).await?;
+            self.confirmed(self.repository(repository).await?)?;
             let view = self.local.view()?;
             // `gathered` has the position in the database's log at which this node last had all manifests. If possible,
             // check only the changes since then.
             let missing_among_changes = match self.gathered.get(repository) {
-                Some(index) if index == view.index() => return Ok(freshness),
+                Some(index) if index == view.index() => return Ok(()),
                 Some(index) => missing_since(&view, repository, index)?,
                 None => None,
             };
@@ -65,7 +63,8 @@ impl Contents {
             let copying = missing.into_iter().map(|digest| async {
                 let reference = Reference::Digest(digest);
                 let found = self.fetcher.manifest_elsewhere(&context, &reference).await;
-                match self.fetcher.unless_unreachable(repository, Some(&reference), found).await {
+                match self.fetcher.unless_unreachable(repository, Missing::Manifest(&reference), found).await
+                {
                     Ok(_) => Ok(true),
                     // The object was deleted meanwhile.
                     Err(Error::ManifestUnknown) => Ok(false),
@@ -76,7 +75,7 @@ impl Contents {
             if copied.into_iter().all(|copied| copied) {
                 self.gathered.insert(repository.clone(), view.index());
             }
-            Ok(freshness)
+            Ok(())
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Lists the referrers of a manifest. They may be on this node, on other member nodes of the registry, or at other
 //! sources such as an upstream registry.
 
-use dockless_local::{Error, Freshness, ListOf};
+use dockless_local::{Error, Freshness, Missing};
 use dockless_oci::{Descriptor, Digest, RepositoryName};
 use dockless_runtime::BoxFuture;
 
@@ -21,15 +21,19 @@ impl Contents {
         after: Option<&'a Digest>,
     ) -> BoxFuture<'a, Result<(ReferrersPage, Freshness), Error>> {
         Box::pin(async move {
-            let list = ListOf::Referrers(repository.clone(), subject.clone());
-            let (gathered, mut freshness) =
-                self.check(list, self.reader.gather_referrers(repository, subject)).await.complete()?;
+            // The upstream registry decides what exists in a mirrored repository.
+            let (gathered, mut freshness) = if self.fetcher.sources.is_mirrored(repository) {
+                (self.reader.gather_referrers(repository, subject).await, Freshness::Current)
+            } else {
+                let of_cluster = self.catch_up_with_cluster().await;
+                self.reader.gather_checked_referrers(repository, subject).await.and(of_cluster).complete()?
+            };
             let page = self.reader.referrers(repository, subject, artifact_types, after)?;
             if page.descriptors.is_empty() {
                 // Report an empty list only if it is certain: gathering has succeeded, and no unreachable member may
                 // have the repository.
                 gathered?;
-                self.fetcher.confirm_absent(repository, None).await?;
+                self.fetcher.confirm_absent(repository, Missing::Repository).await?;
             } else if gathered.is_err() {
                 // Gathering failed, for example during an outage of another registry. Serve the referrers that this
                 // node has, marked as stale.

@@ -6,14 +6,13 @@
 use std::collections::BTreeSet;
 
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, ListOf};
+use dockless_local::{Checked, Error, Freshness};
 use dockless_meta::{ImageParts, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Descriptor, Digest, ImageWalk, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
 use super::Contents;
-use super::check::Checked;
 use crate::kind;
 
 /// A snapshot of one repository with all its tags. While the snapshot is open, the ledger cannot reuse freed disk
@@ -30,10 +29,9 @@ impl Contents {
         name: &'a RepositoryName,
     ) -> BoxFuture<'a, Result<Checked<RepositoryView>, Error>> {
         let read = async move {
-            self.fetcher.names.refresh_list(name).await?;
-            Ok(RepositoryView { view: self.local.view()?, name: name.clone() })
+            Checked::current(self.local.view().map(|view| RepositoryView { view, name: name.clone() }))
         };
-        self.checked(ListOf::Tags(name.clone()), Box::pin(read))
+        self.list_of_tags(name, Box::pin(read))
     }
 
     /// Like [`Contents::repository`], but first copies the referrers of `image` and the manifests of its platforms from
@@ -47,20 +45,15 @@ impl Contents {
             let repository = &context.repository;
             let mut gathered = Ok(());
             if self.local.view()?.member()?.is_some() && !self.fetcher.sources.is_mirrored(repository) {
-                let list = ListOf::Referrers(repository.clone(), image.clone());
-                gathered = self
-                    .check(list, self.gather_image(context, image))
-                    .await
-                    .complete()
-                    .and_then(|(done, _)| done);
+                gathered = self.gather_image(context, image).await;
             }
-            Ok(self.repository(repository).await?.after(gathered))
+            Ok(self.repository(repository).await?.and(gathered.map(|()| Freshness::Current)))
         })
     }
 
     async fn gather_image(&self, context: &RequestContext, image: &Digest) -> Result<(), Error> {
         let (Some(names), repository) = (&self.fetcher.names.0, &context.repository) else { return Ok(()) };
-        names.gather_referrers(repository, image).await?;
+        names.gather_referrers(repository, image).await.complete()?.0?;
         // Stop if the image was not pushed. It may come from a container engine, and the walk below would then ask that
         // engine for every platform.
         if !self.reader.is_known_as_pushed(repository, image)? {

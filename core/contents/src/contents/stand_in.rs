@@ -28,26 +28,6 @@ const EARLIER_MAX: usize = 8;
 /// How long a pull waits for a replica holder.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// What a client does with the image of a tag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TagUse {
-    /// It runs the image.
-    Pull,
-    /// It copies, tags or signs it.
-    Write,
-}
-
-impl TagUse {
-    /// Guesses the use from the `User-Agent` header. The node's own commands, rules and mirrors send a header that
-    /// begins with `dockless`.
-    #[must_use]
-    pub fn of_client(user_agent: Option<&str>) -> Self {
-        let writers = ["dockless", "cosign", "crane", "notation", "oras", "regclient", "skopeo"];
-        let agent = user_agent.unwrap_or_default();
-        if writers.iter().any(|name| agent.starts_with(name)) { Self::Write } else { Self::Pull }
-    }
-}
-
 /// The newest image of a tag is only on a member that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -55,20 +35,14 @@ impl TagUse {
      tag again, or use the previous image, {previous}"
 )]
 pub struct Superseded {
-    repository: RepositoryName,
-    tag: Tag,
+    pub(super) repository: RepositoryName,
+    pub(super) tag: Tag,
     /// The name of the unreachable member.
-    holder: String,
+    pub(super) holder: String,
     /// The most recent earlier image that some member has completely.
     pub previous: Digest,
     /// Whether the member has been away so long that pulls fall back to `previous`.
     pub is_overdue: bool,
-}
-
-impl From<Superseded> for Error {
-    fn from(superseded: Superseded) -> Self {
-        Self::Unavailable(superseded.to_string())
-    }
 }
 
 /// One member's answer to the question: which is the most recent image of this tag that you have completely?
@@ -83,20 +57,15 @@ pub(super) enum Candidate {
 }
 
 impl Contents {
-    /// Checks whether the newest image of a tag is out of reach.
+    /// Checks whether the newest image of a tag, whose push went to a silent member, is out of reach.
     ///
-    /// Returns `None` if a reachable member has the newest image, or if no member has an earlier image. Usually this
-    /// returns at once, because the member that set the tag is reachable.
-    pub async fn superseded(
+    /// Returns `None` if a reachable member has the newest image, or if no member has an earlier image.
+    pub(super) async fn superseded(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
+        AwaitedImage { newest, holder, is_overdue }: AwaitedImage,
     ) -> Result<Option<Superseded>, Error> {
-        let awaited = self.fetcher.names.0.as_ref().and_then(|names| names.awaited_image(repository, tag));
-        let Some(AwaitedImage { newest, holder, is_overdue }) = awaited else { return Ok(None) };
-        if self.fetcher.sources.is_mirrored(repository) {
-            return Ok(None);
-        }
         let previous = match newest {
             Some(newest) => {
                 let search: BoxFuture<'_, _> = Box::pin(self.earlier_whole_image(repository, tag, &newest));
@@ -108,14 +77,6 @@ impl Contents {
         let repository = repository.clone();
         let tag = tag.clone();
         Ok(previous.map(|previous| Superseded { repository, tag, holder, previous, is_overdue }))
-    }
-
-    /// Fails if the newest image of a tag is out of reach. For operations that store the image under another name.
-    pub async fn refuse_superseded(&self, repository: &RepositoryName, tag: &Tag) -> Result<(), Error> {
-        match self.superseded(repository, tag).await? {
-            Some(superseded) => Err(superseded.into()),
-            None => Ok(()),
-        }
     }
 
     /// The most recent earlier image that this node or a holder has completely. `None` if there is no such image, or if

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, Freshness};
+use dockless_local::{Checked, Error, Freshness};
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, async_trait};
 use futures_util::future::join_all;
@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 
 use super::Contents;
 use super::repository::image_size;
-use crate::contents::check::Checked;
 use crate::jobs::{JobError, JobHandler, JobRequest};
 use crate::scans::{Counts, ScanState};
 
@@ -96,7 +95,7 @@ impl Contents {
                 let Ok(Some(size)) = answer else { continue };
                 largest = largest.max(size);
             }
-            Ok(Checked { found: largest, completeness })
+            Ok(Checked::new(largest, completeness))
         })
     }
 

@@ -8,13 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, ListOf, Page};
+use dockless_local::{Checked, Error, Page};
 use dockless_meta::View;
 use dockless_oci::{Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, Lru};
 
 use crate::contents::Contents;
-use crate::contents::check::Checked;
 
 /// The sorted tags are cached if a repository has at least this many. Fewer tags are sorted for each request, within a
 /// millisecond.
@@ -82,20 +81,11 @@ impl Contents {
         limit: usize,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Checked<Page<Tag>>, Error>> {
-        let list = async move {
+        let page_with = move |elsewhere: Result<Vec<Tag>, Error>| async move {
             let repository = context.repository.clone();
-            self.fetcher.names.refresh_list(&repository).await?;
-            let elsewhere = if self.fetcher.sources.is_empty() {
-                Err(Error::NameUnknown)
-            } else {
-                self.fetcher.lists.available_tags(context).await
-            };
             let view = self.local.view()?;
-            let elsewhere = if view.repository_exists(&repository)? {
-                elsewhere.unwrap_or_default()
-            } else {
-                self.fetcher.unless_unreachable(&repository, None, elsewhere).await?
-            };
+            let elsewhere =
+                if view.repository_exists(&repository)? { elsewhere.unwrap_or_default() } else { elsewhere? };
             let last = last.and_then(parse_cursor);
             let orders = self.tag_orders.clone();
             let filter = filter.trim().to_ascii_lowercase();
@@ -144,6 +134,10 @@ impl Contents {
             };
             self.local.runtime.blocking("newest tags", read).await?
         };
-        self.checked(ListOf::Tags(context.repository.clone()), Box::pin(list))
+        let list = async move {
+            let (elsewhere, completeness) = self.tags_of_sources(context).await.with_gap();
+            Checked::new(page_with(elsewhere).await, completeness)
+        };
+        self.list_of_tags(&context.repository, Box::pin(list))
     }
 }

@@ -4,12 +4,11 @@
 //! database. It also includes the tags of *sources*, such as upstream registries and container engines.
 
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, ListOf, PAGE_ITEMS_MAX, Page};
+use dockless_local::{Checked, Error, PAGE_ITEMS_MAX, Page};
 use dockless_oci::{RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
 use crate::contents::Contents;
-use crate::contents::check::Checked;
 
 impl Contents {
     /// One page of the tags of a repository, in byte order. The page begins after the tag `last`, which need not exist.
@@ -22,7 +21,16 @@ impl Contents {
         n: Option<usize>,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Checked<Page<Tag>>, Error>> {
-        self.checked(ListOf::Tags(context.repository.clone()), self.tag_page(context, n, last))
+        let read = async move {
+            let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
+            let here = self.tags_here(&context.repository, limit, last);
+            self.tags_of_sources(context).await.map(|elsewhere| match here {
+                Ok(here) => Ok(here.merged(elsewhere.unwrap_or_default(), last, limit)),
+                Err(Error::NameUnknown) => Ok(Page::default().merged(elsewhere?, last, limit)),
+                Err(error) => Err(error),
+            })
+        };
+        self.list_of_tags(&context.repository, Box::pin(read))
     }
 
     /// Like [`Contents::tags`], but does not check for completeness: it lists the tags of the members that answer.
@@ -32,24 +40,15 @@ impl Contents {
         n: Option<usize>,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Page<Tag>, Error>> {
-        Box::pin(async move {
-            let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
-            self.fetcher.names.refresh_list(&context.repository).await?;
-            let here = self.tags_here(&context.repository, limit, last);
-            let listed = if self.fetcher.sources.is_empty() {
-                here
-            } else {
-                match (here, self.fetcher.lists.available_tags(context).await) {
-                    (Ok(here), elsewhere) => Ok(here.merged(elsewhere.unwrap_or_default(), last, limit)),
-                    (Err(Error::NameUnknown), elsewhere) => {
-                        elsewhere.map(|tags| Page::default().merged(tags, last, limit))
-                    }
-                    (Err(error), _) => Err(error),
-                }
-            };
-            // Report the repository as unknown only if no unreachable member may have it.
-            self.fetcher.unless_unreachable(&context.repository, None, listed).await
-        })
+        Box::pin(async move { Ok(self.tags(context, n, last).await?.with_gap().0) })
+    }
+
+    /// The tags that the sources have, unsorted. [`Error::NameUnknown`] if none has the repository.
+    pub(super) async fn tags_of_sources(&self, context: &RequestContext) -> Checked<Result<Vec<Tag>, Error>> {
+        if self.fetcher.sources.is_empty() {
+            return Checked::current(Err(Error::NameUnknown));
+        }
+        self.fetcher.lists.available_tags(context).await
     }
 
     /// Like [`Contents::tags`], but fails for a mirrored repository unless the upstream registry's list is complete.
@@ -65,18 +64,18 @@ impl Contents {
         if !self.fetcher.sources.is_mirrored(&context.repository) {
             return self.tags(context, n, last);
         }
-        let read = async move {
+        Box::pin(async move {
             let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
             let upstream = self.fetcher.lists.paged_tags(context, last.is_some()).await;
-            match (self.tags_here(&context.repository, limit, last), upstream) {
+            let page = match (self.tags_here(&context.repository, limit, last), upstream) {
                 (here, Err(Error::NameUnknown)) => here,
                 (Err(Error::NameUnknown), tags) => {
                     Ok(Page::default().merged(tags?.iter().cloned(), last, limit))
                 }
                 (here, tags) => Ok(here?.merged(tags?.iter().cloned(), last, limit)),
-            }
-        };
-        self.checked(ListOf::Tags(context.repository.clone()), Box::pin(read))
+            };
+            page.map(Checked::current)
+        })
     }
 
     /// The tags that container engines have in a repository, whether or not this node also stores them.

@@ -43,8 +43,11 @@ impl Reader {
                 // node already stores pushed content under the name, the requested tag is enough.
                 let has_pushed_content =
                     self.local.view()?.usage(asked)?.manifests > 0 && self.was_pushed_to(asked)?;
-                let wanted = if has_pushed_content { reference.map(std::slice::from_ref) } else { None };
-                names.refresh(asked, wanted).await;
+                match reference {
+                    Some(tag) if has_pushed_content => names.catch_up(asked, std::slice::from_ref(tag)).await,
+                    // A mirror also serves its upstream while members are away.
+                    _ => drop(names.look_up_tags(asked).await),
+                }
             }
             // Look into the ledger again afterwards, because the repository may have arrived meanwhile.
             let is_arriving =

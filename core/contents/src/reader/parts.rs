@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, ListOf};
+use dockless_local::{Error, Missing};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, ImageWalk, Index, Reference, RepositoryName};
 use dockless_trust::signatures;
@@ -67,13 +67,10 @@ impl Reader {
         for (blob, kind) in self.local.missing_references(&context.repository, &parsed.facts).await? {
             if kind == ReferenceKind::Blob {
                 let copied = self.fetcher.copy(context, &blob).await;
-                let name = Reference::Digest(blob);
-                match self.fetcher.unless_unreachable(&context.repository, Some(&name), copied).await {
+                match self.fetcher.unless_unreachable(&context.repository, Missing::Blob(&blob), copied).await
+                {
                     Err(Error::BlobUnknown) if self.fetcher.sources.is_mirrored(&context.repository) => {
-                        return Err(Error::Unavailable(format!(
-                            "its registry lacks the blob {}",
-                            name.as_str()
-                        )));
+                        return Err(Error::Unavailable(format!("its registry lacks the blob {blob}")));
                     }
                     Ok(_) | Err(Error::BlobUnknown) => {}
                     Err(error) => return Err(error),
@@ -104,11 +101,9 @@ impl Reader {
         if self.fetcher.sources.is_mirrored(repository) {
             return Ok(Vec::new());
         }
-        let begun = self.local.runtime.clock.monotonic();
-        names.gather_referrers(repository, image).await?;
-        names.confirm_list(&ListOf::Referrers(repository.clone(), image.clone()), begun)?;
+        names.gather_referrers(repository, image).await.complete()?.0?;
         if let Some(tag) = signatures::cosign_tag(image) {
-            names.refresh(repository, Some(&[Reference::Tag(tag)])).await;
+            names.catch_up(repository, &[Reference::Tag(tag)]).await;
         }
         self.signature_holders(repository, image)
     }

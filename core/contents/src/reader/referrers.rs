@@ -6,7 +6,7 @@
 
 use std::io;
 
-use dockless_local::Error;
+use dockless_local::{Checked, Error};
 use dockless_oci::{Descriptor, Digest, RepositoryName};
 use dockless_runtime::BoxFuture;
 
@@ -47,15 +47,20 @@ impl Reader {
         repository: &'a RepositoryName,
         subject: &'a Digest,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            let of_members = match &self.fetcher.names.0 {
-                Some(names) => names.gather_referrers(repository, subject).await.map_err(Error::from),
-                None => Ok(()),
-            };
-            // Also ask the registry that runs beside this node on the same machine, if there is one.
-            let beside = self.fetcher.lists.list_referrers_beside(repository, subject).await;
-            self.mirror.gather_referrers(repository, subject).await.and(of_members).and(beside)
-        })
+        Box::pin(async move { self.gather_checked_referrers(repository, subject).await.with_gap().0 })
+    }
+
+    /// Like [`Reader::gather_referrers`], and also says whether members that were not reached may have more.
+    pub(crate) async fn gather_checked_referrers(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Checked<Result<(), Error>> {
+        let of_members = self.fetcher.names.gather_referrers(repository, subject).await;
+        // Also ask the registry that runs beside this node on the same machine, if there is one.
+        let beside = self.fetcher.lists.list_referrers_beside(repository, subject).await;
+        let upstream = self.mirror.gather_referrers(repository, subject).await;
+        of_members.map(|of_members| upstream.and(of_members).and(beside))
     }
 
     /// One page of the referrers of a digest; neither the digest nor the repository needs to exist.

@@ -90,7 +90,7 @@ impl ScanResults {
             if !self.shares_scans() {
                 return;
             }
-            if let Err(error) = names.gather_referrers(repository, image).await {
+            if let Err(error) = names.gather_referrers(repository, image).await.with_gap().0 {
                 tracing::debug!(%repository, %image, %error, "cannot fetch the scan results of other members");
             }
             // Ask the other members whether the requests still exist. If this node keeps no replica of the repository,
@@ -99,7 +99,7 @@ impl ScanResults {
                 self.image_scans(repository, image).map(|scans| scans.requests).unwrap_or_default();
             if !requests.is_empty() {
                 let requests: Vec<_> = requests.into_iter().map(Reference::Digest).collect();
-                names.refresh(repository, Some(&requests)).await;
+                names.catch_up(repository, &requests).await;
             }
         })
     }

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 
 use dockless_access::Caller;
 use dockless_fetch::SourceKind;
-use dockless_local::{Error, PAGE_ITEMS_MAX, Page};
+use dockless_local::{Checked, Error, PAGE_ITEMS_MAX, Page};
 use dockless_meta::Usage;
 use dockless_meta::view::View;
 use dockless_oci::RepositoryName;
@@ -34,7 +34,8 @@ impl Stored {
         n: Option<usize>,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
-        self.search_with(|kind| kind != SourceKind::Member, caller, terms, n, last)
+        let search = self.search_with(|kind| kind != SourceKind::Member, caller, terms, n, last);
+        Box::pin(async move { Ok(search.await?.with_gap().0) })
     }
 
     /// Searches the ledger, and the sources for whose kind `asked` returns true.
@@ -45,14 +46,14 @@ impl Stored {
         terms: &'a SearchTerms,
         n: Option<usize>,
         last: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
+    ) -> BoxFuture<'a, Result<Checked<Page<RepositoryName>>, Error>> {
         Box::pin(async move {
             if !caller.may_list() {
                 return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
             }
             let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
             if limit == 0 {
-                return Ok(Page::default());
+                return Ok(Checked::current(Page::default()));
             }
             let view = self.local.view()?;
             let here = if !terms.0.is_empty()
@@ -72,12 +73,13 @@ impl Stored {
                 self.catalog_page(caller, terms, limit, last, NAMES_LOOKED_AT_MAX)?
             };
             if self.fetcher.sources.is_empty() {
-                return Ok(here);
+                return Ok(Checked::current(here));
             }
-            let mut elsewhere =
-                self.fetcher.lists.repositories(asked, &caller.principal(), last, limit).await;
-            elsewhere.items.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
-            Ok(here.merged_with_page(elsewhere, last, limit))
+            let elsewhere = self.fetcher.lists.repositories(asked, &caller.principal(), last, limit).await;
+            Ok(elsewhere.map(|mut elsewhere| {
+                elsewhere.items.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
+                here.merged_with_page(elsewhere, last, limit)
+            }))
         })
     }
 

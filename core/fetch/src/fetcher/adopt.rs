@@ -75,7 +75,7 @@ impl Fetcher {
                 return self.local.commit(put, true).await;
             }
             // The manifest was deleted, yet another node has it. Ask the members whether it was pushed again.
-            self.names.refresh(&put.repository, Some(&[name])).await;
+            self.names.catch_up(&put.repository, &[name]).await;
         }
         self.local.submit(Command::CopyManifest(put)).await??;
         Ok(())

@@ -33,10 +33,7 @@ impl Fetcher {
             let digest = match names.latest_build(&context.repository, tag).await {
                 Ok(LatestBuild::None) => return Ok(None),
                 // No member offers the image any more. Ask the sources, but ignore pulled copies.
-                Ok(LatestBuild::Withdrawn) => {
-                    let found = self.manifest(&without_copies, reference).await;
-                    self.unless_unreachable(&context.repository, Some(reference), found).await?.content.digest
-                }
+                Ok(LatestBuild::Withdrawn) => self.manifest(&without_copies, reference).await?.content.digest,
                 // This machine may have a build that it does not offer to the others.
                 Ok(LatestBuild::Found { manifest, built_ms }) => match local_build().await {
                     Some(image) if image.built_ms > built_ms => image.manifest.digest,

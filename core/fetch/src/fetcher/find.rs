@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dockless_local::{BlobBody, BlobContent, Error, Fetch, Manifest, ManifestHead, NameSync, Origin};
+use dockless_local::{
+    BlobBody, BlobContent, Error, Fetch, Manifest, ManifestHead, Missing, NameSync, Origin,
+};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::async_trait;
 
@@ -15,7 +17,8 @@ use crate::source::{RequestContext, UpstreamName};
 impl Fetcher {
     /// Finds a manifest on this node or at a source, without recording a pull.
     ///
-    /// A tag that is unknown here may resolve to the latest build that a container engine has under that tag.
+    /// A tag that is unknown here may resolve to the latest build that a container engine has under that tag. Tags are
+    /// read as the ledger has them: whether they are current, or absent, is for the lookup of `core/contents` to say.
     pub async fn find_manifest(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -37,10 +40,10 @@ impl Fetcher {
             }
             here => here,
         };
-        self.unless_unreachable(&context.repository, Some(reference), found).await
+        self.unless_manifest_is_away(&context.repository, reference, found).await
     }
 
-    /// Like [`Fetcher::find_manifest`], without the bytes. If nothing is found, the caller must call `confirm_absent`.
+    /// Like [`Fetcher::find_manifest`], without the bytes.
     pub async fn find_head(
         self: &Arc<Self>,
         context: &RequestContext,
@@ -56,11 +59,31 @@ impl Fetcher {
         if build.is_some() {
             here = self.local.manifest_head(&context.repository, reference);
         }
-        if !matches!(here, Err(Error::ManifestUnknown)) || self.sources.is_empty() {
-            return here;
+        if matches!(here, Err(Error::ManifestUnknown)) && !self.sources.is_empty() {
+            let head = |(Manifest { digest, media_type, bytes }, _)| ManifestHead {
+                digest,
+                media_type,
+                size: bytes.len() as u64,
+            };
+            here = self.missing_manifest(context, reference).await.map(head);
         }
-        let (Manifest { digest, media_type, bytes }, _) = self.missing_manifest(context, reference).await?;
-        Ok(ManifestHead { digest, media_type, size: bytes.len() as u64 })
+        self.unless_manifest_is_away(&context.repository, reference, here).await
+    }
+
+    /// Like [`Fetcher::unless_unreachable`], for a digest or a tag that the ledger has.
+    async fn unless_manifest_is_away<T>(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+        found: Result<T, Error>,
+    ) -> Result<T, Error> {
+        if found.is_err()
+            && let Reference::Tag(tag) = reference
+            && self.local.unrecorded.latest_target(&self.local.view()?, repository, tag)?.is_none()
+        {
+            return found;
+        }
+        self.unless_unreachable(repository, Missing::Manifest(reference), found).await
     }
 
     /// The new image to serve for a mirrored tag that has moved upstream, while the stored tag still names the old one.
@@ -137,12 +160,11 @@ impl Fetcher {
         }
     }
 
-    /// Confirms that a tag or digest which was not found really does not exist, and fails if that is uncertain. Without
-    /// `name`, confirms that the repository does not exist.
+    /// Confirms that what was not found really does not exist, and fails if that is uncertain.
     pub async fn confirm_absent(
         &self,
         repository: &RepositoryName,
-        name: Option<&Reference>,
+        missing: Missing<'_>,
     ) -> Result<(), Error> {
         // No other node needs to confirm, because the upstream registry decides what exists in a mirrored repository.
         if self.sources.is_mirrored(repository) {
@@ -150,7 +172,7 @@ impl Fetcher {
         }
         self.local.follows_cluster()?;
         match &self.names.0 {
-            Some(others) => others.confirm_absent(repository, name).await.map_err(Error::from),
+            Some(others) => others.confirm_absent(repository, missing).await.map_err(Error::from),
             None => Ok(()),
         }
     }
@@ -160,11 +182,11 @@ impl Fetcher {
     pub async fn unless_unreachable<T>(
         &self,
         repository: &RepositoryName,
-        name: Option<&Reference>,
+        missing: Missing<'_>,
         found: Result<T, Error>,
     ) -> Result<T, Error> {
         if matches!(found, Err(Error::ManifestUnknown | Error::BlobUnknown | Error::NameUnknown)) {
-            self.confirm_absent(repository, name).await?;
+            self.confirm_absent(repository, missing).await?;
         }
         found
     }

@@ -27,10 +27,10 @@ use futures_util::future::join_all;
 use super::millis;
 use super::uses::{Inquiry, UseTracker};
 use crate::actor::Actor;
+use crate::checked::Freshness;
 use crate::error::Error;
 use crate::fetch::Fetch;
 use crate::keep::{DatedTag, ELSEWHERE, RetentionFacts, UNCONFIRMED, dated_tags};
-use crate::names::Freshness;
 use crate::settings::StorageSettings;
 use crate::signature_tag::signature_subject;
 use crate::statistics::Content;
@@ -263,7 +263,7 @@ impl Pruner {
     async fn may_expire(&self, repository: &RepositoryName, inquiry: &mut Inquiry) -> bool {
         let problem = if self.local.membership().is_some_and(|membership| !membership.shares_retention()) {
             "retention is paused until all members are known to have the same rules"
-        } else if self.fetcher.names().refresh(repository, None).await != Freshness::Current {
+        } else if self.fetcher.names().look_up_tags(repository).await != Ok(Freshness::Current) {
             // Pause, because a deletion by an isolated member would override a newer push of the same tag.
             "retention is paused while no other member answers, or their tags are still arriving"
         } else {

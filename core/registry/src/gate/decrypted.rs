@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_contents::{ClientInfo, Delivery};
+use dockless_contents::{ClientInfo, Delivery, Lookup, TagUse};
 use dockless_fetch::RequestContext;
 use dockless_local::{BlobContent, Error, Manifest};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, media_type};
@@ -122,11 +122,16 @@ impl Decrypted<'_> {
         &'a self,
         reference: &'a Reference,
         client: ClientInfo,
-    ) -> BoxFuture<'a, Result<(Manifest, Delivery), Error>> {
+    ) -> BoxFuture<'a, Result<Lookup<(Manifest, Delivery)>, Error>> {
         Box::pin(async move {
             let encrypted = self.encrypted_reference(reference).await?;
-            let (encrypted, delivery) = self.gate.manifest(&self.context, &encrypted, client).await?;
-            Ok((self.decrypt(encrypted, 0).await?, delivery))
+            // The decrypted view has no fallback to an earlier image.
+            match self.gate.pull(&self.context, &encrypted, TagUse::Write, client).await? {
+                Lookup::Found { content: (encrypted, delivery), doubt } => {
+                    Ok(Lookup::Found { content: (self.decrypt(encrypted, 0).await?, delivery), doubt })
+                }
+                not_found => Ok(not_found),
+            }
         })
     }
 

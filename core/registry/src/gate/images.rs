@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use dockless_access::Principal;
-use dockless_contents::{ClientInfo, TagUse};
+use dockless_contents::{ClientInfo, TagUse, UnconfirmedAnswer};
 use dockless_fetch::RequestContext;
 use dockless_local::{BlobBody, BlobContent, Error};
 use dockless_oci::{Digest, Index, Platform, Reference, media_type};
@@ -16,7 +16,7 @@ use dockless_runtime::BoxFuture;
 use dockless_spans::{IfUnindexed, ImageRecord, LayerPart, LazyImage};
 use dockless_trust::encryption::{self, CONFIG_BYTES_MAX};
 
-use super::{Currency, Gate};
+use super::Gate;
 use crate::layers::is_image_config;
 
 /// The maximum number of layers in an image. Container engines allow 128.
@@ -37,13 +37,20 @@ impl<'a> Gate<'a> {
                 Some(decrypted) => (decrypted.context(), decrypted.encrypted_reference(reference).await?),
                 None => (context, reference.clone()),
             };
-            self.require(&context.repository, self.permission)?;
-            // Fail if the tag's newest image is unreachable. `TagUse::Write` rules out the fallback to an earlier
-            // image.
-            if let Currency::Refused(superseded) = self.currency(context, &reference, TagUse::Write).await? {
-                return Err(superseded.into());
+            // `TagUse::Write` rules out the fallback to an earlier image.
+            let pulled = self.pull(context, &reference, TagUse::Write, ClientInfo::default()).await?;
+            let ((mut manifest, _), doubt) = pulled.found()?;
+            // A container starts during an outage as it does after a pull, and is listed like one.
+            if let (Some(doubt), Reference::Tag(tag)) = (doubt, &reference) {
+                self.registry.unconfirmed_answers().record(UnconfirmedAnswer {
+                    doubt,
+                    repository: context.repository.clone(),
+                    tag: Some(tag.clone()),
+                    digest: manifest.digest.clone(),
+                    principal: context.principal.clone(),
+                    client: ClientInfo::default(),
+                });
             }
-            let mut manifest = self.manifest(context, &reference, ClientInfo::default()).await?.0;
             if media_type::is_index(&manifest.media_type) {
                 let architecture = architecture.unwrap_or(Platform::own_architecture());
                 let index: Index = serde_json::from_slice(&manifest.bytes)

@@ -8,7 +8,7 @@
 
 use dockless_contents::{ManifestParts, Wanted, is_empty_config};
 use dockless_fetch::RequestContext;
-use dockless_local::Error;
+use dockless_local::{Error, Missing};
 use dockless_oci::Digest;
 
 use super::evidence::ASKED_MAX;
@@ -124,7 +124,7 @@ impl Search<'_> {
         // No parent meets the rule. That is a refusal only if every lookup succeeded and all nodes have answered.
         let confirmed = match self.failure.take() {
             Some(error) => Err(error),
-            None => policy.fetcher.confirm_absent(repository, None).await,
+            None => policy.fetcher.confirm_absent(repository, Missing::Repository).await,
         };
         confirmed.map(|()| false).map_err(|error| {
             let blob = self.blob;

@@ -8,9 +8,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_contents::{Holder, Wanted};
+use dockless_contents::{Contents, Doubt, Holder, TagUse, Wanted};
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, Freshness, Manifest, Origin, signature_subject};
+use dockless_local::{Error, Manifest, Missing, Origin, signature_subject};
 use dockless_meta::view::View;
 use dockless_oci::manifest::{ParsedManifest, ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName, media_type};
@@ -149,7 +149,8 @@ impl TrustPolicy {
         // No signature is trusted. That is a refusal only if no source has failed to answer.
         let mut confirmation = search.failure.map_or(Ok(()), Err);
         for place in &places {
-            confirmation = confirmation.and(self.fetcher.confirm_absent(&place.repository, None).await);
+            confirmation =
+                confirmation.and(self.fetcher.confirm_absent(&place.repository, Missing::Repository).await);
         }
         match confirmation {
             Ok(()) => Ok(Err(search.refused)),
@@ -167,8 +168,8 @@ impl TrustPolicy {
     ) -> Result<(), Error> {
         let tagged = async {
             let Some(tag) = signatures::cosign_tag(image) else { return Ok(()) };
-            match self.reader.refresh(repository, &Reference::Tag(tag)).await {
-                Ok(Freshness::Stale) => {
+            match update_tag(&self.contents, repository, &Reference::Tag(tag)).await {
+                Ok(Some(Doubt::Upstream)) => {
                     Err(Error::Unavailable("the upstream registry does not answer".to_owned()))
                 }
                 // Treat a denial as "no signature", because some registries deny access to tags that do not exist.
@@ -191,15 +192,15 @@ impl TrustPolicy {
             (_, Some(tag)) => Reference::Tag(tag.clone()),
             (digest, None) => Reference::Digest(digest.clone()),
         };
-        let reader = self.reader.clone();
+        let contents = self.contents.clone();
         let fetcher = self.fetcher.clone();
         let repository = proof.repository.clone();
         self.local.runtime.spawn("signature refresh", async move {
             // The result is ignored here, because the refresh updates the ledger, which the next decision reads.
             if matches!(name, Reference::Tag(_)) {
-                let _ = reader.refresh(&repository, &name).await;
+                let _ = update_tag(&contents, &repository, &name).await;
             } else {
-                fetcher.names.refresh(&repository, Some(&[name])).await;
+                fetcher.names.catch_up(&repository, &[name]).await;
             }
         });
     }
@@ -388,4 +389,14 @@ impl TrustPolicy {
         }
         Ok(parents)
     }
+}
+
+/// Brings a tag in the ledger up to date, where signatures are then looked for. Returns the doubt that remains.
+async fn update_tag(
+    contents: &Contents,
+    repository: &RepositoryName,
+    tag: &Reference,
+) -> Result<Option<Doubt>, Error> {
+    let lookup = contents.lookup(repository, tag, TagUse::Write, |_| std::future::ready(Ok(()))).await?;
+    Ok(lookup.found()?.1)
 }

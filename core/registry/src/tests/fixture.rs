@@ -200,11 +200,7 @@ impl Machine {
     /// The bytes of a manifest, or the error.
     pub(super) fn manifest(&self, repository: &str, reference: &str) -> Result<Bytes, Error> {
         let reference = Reference::parse(reference).unwrap();
-        let head = self.run(self.registry.owner_gate().manifest_head(
-            &context(repository),
-            &reference,
-            &dockless_contents::ClientInfo::default(),
-        ));
+        let head = self.head(&context(repository), &reference);
         let manifest = self.run(self.registry.manifest(&context(repository), &reference));
         assert_eq!(head.is_ok(), manifest.is_ok(), "HEAD and GET agree");
         let head = head?;
@@ -212,6 +208,17 @@ impl Machine {
         assert_eq!((head.digest, head.media_type), (manifest.digest, manifest.media_type));
         assert_eq!(head.size, manifest.bytes.len() as u64);
         Ok(manifest.bytes)
+    }
+
+    pub(super) fn head(
+        &self,
+        context: &RequestContext,
+        name: &Reference,
+    ) -> Result<dockless_local::ManifestHead, Error> {
+        let client = dockless_contents::ClientInfo::default();
+        let head =
+            self.registry.owner_gate().manifest_head(context, name, dockless_contents::TagUse::Pull, &client);
+        Ok(self.run(head)?.found()?.0)
     }
 
     pub(super) fn tags(&self, repository: &str) -> Vec<String> {

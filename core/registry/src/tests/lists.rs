@@ -73,13 +73,7 @@ fn catalog(machine: &Machine, caller: &Caller, n: usize) -> Vec<String> {
     let mut last = None;
     loop {
         let page = machine
-            .run(machine.registry.stored().search_with(
-                |_| true,
-                caller,
-                &SearchTerms::default(),
-                Some(n),
-                last.as_deref(),
-            ))
+            .run(machine.registry.stored().search(caller, &SearchTerms::default(), Some(n), last.as_deref()))
             .unwrap();
         assert!(page.items.len() <= n);
         names.extend(page.items.iter().map(ToString::to_string));
@@ -121,8 +115,7 @@ fn the_catalog_shows_what_the_caller_may_see() {
         check(&lister(&["**/b", "b"]), &["a/b", "b", "team/b"]);
         check(&lister(&["nothing/**"]), &[]);
         let page = machine
-            .run(machine.registry.stored().search_with(
-                |_| true,
+            .run(machine.registry.stored().search(
                 &Caller::anonymous(),
                 &SearchTerms::default(),
                 None,
@@ -132,8 +125,7 @@ fn the_catalog_shows_what_the_caller_may_see() {
         assert_eq!(page.items[0].as_str(), "team-x/a");
         assert!(
             machine
-                .run(machine.registry.stored().search_with(
-                    |_| true,
+                .run(machine.registry.stored().search(
                     &Caller::anonymous(),
                     &SearchTerms::default(),
                     Some(0),
@@ -145,13 +137,7 @@ fn the_catalog_shows_what_the_caller_may_see() {
         );
         let blind = Caller::with_rules(Some("bob"), Vec::new());
         assert!(matches!(
-            machine.run(machine.registry.stored().search_with(
-                |_| true,
-                &blind,
-                &SearchTerms::default(),
-                None,
-                None
-            )),
+            machine.run(machine.registry.stored().search(&blind, &SearchTerms::default(), None, None)),
             Err(Error::Denied(_))
         ));
     });

@@ -107,13 +107,7 @@ fn several_tags_are_set_at_once() {
         assert_eq!(put_tags(machine, digest.as_str(), &["b", "a", "b"], &bytes).unwrap(), ["b", "a"]);
         assert_eq!(put_tags(machine, "path", &["c", "path"], &bytes).unwrap(), ["path", "c"]);
         assert_eq!(machine.tags("a"), ["a", "b", "c", "path"]);
-        let head = machine
-            .run(machine.registry.owner_gate().manifest_head(
-                &context("a"),
-                &Reference::Tag(tag("a")),
-                &ClientInfo::default(),
-            ))
-            .unwrap();
+        let head = machine.head(&context("a"), &Reference::Tag(tag("a"))).unwrap();
         assert_eq!(head.digest, digest, "with the algorithm of the push");
         let many: Vec<String> = (0..=TAGS_PER_PUT_MAX).map(|number| format!("t{number}")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
@@ -419,13 +413,7 @@ fn an_immutable_tag_keeps_the_media_type_of_its_manifest() {
         assert_eq!(put(reference, "application/vnd.two+json"), Err(Error::TagImmutable), "{reference}");
         put(reference, "application/vnd.one+json").expect("setting the same digest is not a change");
     }
-    let head = machine
-        .run(machine.registry.owner_gate().manifest_head(
-            &context("a"),
-            &Reference::Tag(tag("v1")),
-            &ClientInfo::default(),
-        ))
-        .unwrap();
+    let head = machine.head(&context("a"), &Reference::Tag(tag("v1"))).unwrap();
     assert_eq!(head.media_type, "application/vnd.one+json");
 }
 
@@ -454,13 +442,7 @@ fn concurrent_puts_never_move_an_immutable_tag() {
         });
         let accepted: Vec<_> = results.iter().flatten().collect();
         assert_eq!(accepted.len(), 1, "{results:?}");
-        let head = machine
-            .run(machine.registry.owner_gate().manifest_head(
-                &context("a"),
-                &Reference::Tag(tag("v1")),
-                &ClientInfo::default(),
-            ))
-            .unwrap();
+        let head = machine.head(&context("a"), &Reference::Tag(tag("v1"))).unwrap();
         assert_eq!(head.digest, accepted[0].digest);
     }
 }

@@ -32,13 +32,7 @@ fn by_use() -> Settings {
 }
 
 fn head(machine: &Machine, reference: &str) {
-    machine
-        .run(machine.registry.owner_gate().manifest_head(
-            &context("a"),
-            &Reference::parse(reference).unwrap(),
-            &dockless_contents::ClientInfo::default(),
-        ))
-        .unwrap();
+    machine.head(&context("a"), &Reference::parse(reference).unwrap()).unwrap();
 }
 
 #[test]

@@ -1,18 +1,17 @@
 //! Reads and merges the lists of repositories and tags of other members, and of this node's container engines.
 //!
-//! The *catalog* is the list of all repositories. A list has a *gap* if it may be incomplete. A member is *lost* if it
-//! is unreachable without having left the swarm.
+//! The *catalog* is the list of all repositories. A member is *lost* if it is unreachable without having left the swarm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
 use dockless_overlay::table::{MEMBERS_MAX, NEIGHBOURS, closest};
-use dockless_registry::{ListOf, NamesError, Page, Principal};
+use dockless_registry::{Checked, Error, Freshness, NamesError, Page, Principal};
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 
-use super::{Gap, Peers};
+use super::Peers;
 use crate::calls::{self, Outgoing};
 use crate::wire::{Hint, Names, Surroundings};
 
@@ -39,7 +38,11 @@ struct Merged {
 impl Peers {
     /// The repositories after `last` that the members share, in byte order, without duplicates. Each member is asked
     /// until it has returned `limit` entries.
-    pub async fn page_of_repositories(&self, last: Option<&str>, limit: usize) -> Page<RepositoryName> {
+    pub async fn page_of_repositories(
+        &self,
+        last: Option<&str>,
+        limit: usize,
+    ) -> Checked<Page<RepositoryName>> {
         let mut merged = Merged::default();
         let mut members = self.connected();
         let mut asked = BTreeSet::new();
@@ -65,16 +68,14 @@ impl Peers {
             members = named.iter().map(|node| self.member(node)).collect();
         }
         reported_lost.retain(|node, _| !asked.contains(node));
-        let gap = if members.is_empty() {
-            self.gap_in_catalog(&merged, reported_lost)
+        let completeness = if members.is_empty() {
+            self.completeness_of_catalog(&merged, reported_lost)
         } else {
-            Some(Gap::Doubt(NamesError::TooManyMembers(MEMBERS_MAX)))
+            Err(NamesError::TooManyMembers(MEMBERS_MAX))
         };
-        if let Some(gap) = gap {
-            self.note_gap(ListOf::Repositories, gap);
-        }
         let names = merged.page.items.iter().filter_map(|name| RepositoryName::parse(name).ok());
-        Page { items: names.filter(|name| self.sharing.is_shared(name)).collect(), next: merged.page.next }
+        let items = names.filter(|name| self.sharing.is_shared(name)).collect();
+        Checked::new(Page { items, next: merged.page.next }, completeness.map_err(Error::from))
     }
 
     /// Whether a member that another one has named cannot be asked: it is this node, has left, or is known to be away.
@@ -84,19 +85,22 @@ impl Peers {
             || member.map_or(self.departures.has_left(node), |member| !member.is_reachable())
     }
 
-    /// The gap in the catalog that is known without a request. The registry sends no request while no member is
-    /// reachable.
-    pub(super) fn known_gap_in_catalog(&self) -> Option<Gap> {
+    /// See [`dockless_registry::Names::confirm_catalog`].
+    pub fn confirm_catalog(&self) -> Result<Freshness, NamesError> {
         let answered = self.discovery.select(|member| member.is_reachable().then_some(())).len();
-        self.gap_in_catalog(&Merged { answered, ..Merged::default() }, BTreeMap::new())
+        self.completeness_of_catalog(&Merged { answered, ..Merged::default() }, BTreeMap::new())
     }
 
-    /// The reason why the catalog may be incomplete; `None` if it is complete.
+    /// Fails if the catalog may be incomplete.
     ///
     /// No node has an index of all repositories. So if `swarm.copies` storage members were lost together, they may have
     /// had all replicas of some repository. `lost` has the members that others report as lost, and when each was last
     /// seen.
-    fn gap_in_catalog(&self, merged: &Merged, mut lost: BTreeMap<NodeId, u64>) -> Option<Gap> {
+    fn completeness_of_catalog(
+        &self,
+        merged: &Merged,
+        mut lost: BTreeMap<NodeId, u64>,
+    ) -> Result<Freshness, NamesError> {
         let own_id = self.discovery.id();
         let now_ms = self.runtime.clock.unix_ms();
         lost.retain(|node, _| {
@@ -109,11 +113,13 @@ impl Peers {
         let has_no_answer = merged.answered == 0;
         if has_no_answer && !self.is_only_member() && (self.is_cache() || self.discovery.members().is_empty())
         {
-            Some(Gap::Doubt(NamesError::NotConnected))
+            Err(NamesError::NotConnected)
         } else if self.were_lost_together(lost.into_iter()) || self.lacks_engines(merged) {
-            Some(Gap::Doubt(NamesError::ListersUnreachable))
+            Err(NamesError::ListersUnreachable)
+        } else if has_no_answer && !self.is_only_member() {
+            Ok(Freshness::Unconfirmed)
         } else {
-            (has_no_answer && !self.is_only_member()).then_some(Gap::CutOff)
+            Ok(Freshness::Current)
         }
     }
 
@@ -137,14 +143,18 @@ impl Peers {
     }
 
     /// The tags that the engines of some members have for a repository, in byte order.
-    pub async fn engine_tags_of(&self, members: &[Member], repository: &RepositoryName) -> Vec<String> {
+    pub async fn engine_tags_of(
+        &self,
+        members: &[Member],
+        repository: &RepositoryName,
+    ) -> Checked<Vec<String>> {
         let mut merged = Merged::default();
         let request = calls::ListEngineTags::request(repository);
         self.read_lists(&mut merged, members, &request, None, LISTED_MAX).await;
         if self.lacks_engines(&merged) {
-            self.note_gap(ListOf::Tags(repository.clone()), Gap::Doubt(NamesError::ListersUnreachable));
+            return Checked::new(merged.page.items, Err(NamesError::ListersUnreachable.into()));
         }
-        merged.page.items
+        Checked::current(merged.page.items)
     }
 
     /// Reads the lists of members after `last`, page by page until each has returned `limit` entries, and adds them to

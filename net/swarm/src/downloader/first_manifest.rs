@@ -59,7 +59,7 @@ impl Downloader {
         // Answer "unknown" after an error, because an error of the upstream registry must not count as a failure of
         // this member.
         let fetched =
-            registry.look_up(&RequestContext::by_owner(repository), &Reference::Digest(digest)).await;
+            registry.read_manifest(&RequestContext::by_owner(repository), &Reference::Digest(digest)).await;
         Ok(if fetched.is_ok() { Response::done() } else { Response::unknown() })
     }
 }

@@ -267,9 +267,6 @@ impl Downloader {
                 }
             }
         }
-        if answers.failed.is_some() {
-            self.names.lookup_failed(digest);
-        }
         answers
     }
 

@@ -110,11 +110,6 @@ impl Downloader {
         // If the directory has answered, report no error here. Its answers decide later whether the failed members make
         // the absence of the manifest doubtful.
         absent |= self.locator.was_answered(repository);
-        if let Some(digest) = digest
-            && failed.is_some()
-        {
-            self.names.lookup_failed(digest);
-        }
         let may_be_in_failed_engine = digest.is_none() && has_engine_failed.load(Ordering::Relaxed);
         match failed {
             Some(error) if !absent || may_be_in_failed_engine => Err(error),

@@ -21,7 +21,6 @@ use dockless_overlay::table::closest;
 use dockless_overlay::{ASKED_MAX, Claim, Findings};
 use dockless_peers::wire::position;
 use dockless_peers::{Asked, ChangesQuery, DOUBTED_FOR_MS, DOWN_AFTER, PeerError};
-use dockless_registry::Freshness;
 use dockless_runtime::Lru;
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
@@ -161,12 +160,11 @@ impl NameResolver {
                 lookup.found.answered.insert(node);
                 lookup.coverage.silent.remove(&node);
                 lookup.coverage.answered += 1;
-                lookup.freshness = Freshness::Current;
-                self.note_coverage(repository, Some(names), &lookup.coverage);
+                lookup.is_confirmed = true;
             }
         }
         if missing.len() > 1 {
-            lookup.freshness = Freshness::Unconfirmed;
+            lookup.is_confirmed = false;
         }
     }
 

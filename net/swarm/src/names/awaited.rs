@@ -151,18 +151,22 @@ impl NameResolver {
         is_later.then_some(announcement)
     }
 
-    /// See [`dockless_registry::Names::awaited_image`].
-    pub(crate) fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage> {
+    /// The newest image of a tag, if its latest push went to a member that does not answer. The latest known change, at
+    /// `stamp`, set the tag to `image`.
+    pub(super) fn awaited_image(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        image: Digest,
+        stamp: Stamp,
+    ) -> Option<AwaitedImage> {
         let peers = &self.peers;
-        let change =
-            peers.registry.stored().latest_change(repository, &Reference::Tag(tag.clone())).ok()??;
-        let image = change.target?;
         let is_long_ago = |time_ms: u64| {
             let passed_ms = peers.runtime.clock.unix_ms().saturating_sub(time_ms);
             u128::from(passed_ms) >= peers.sharing.settings.absent_after.as_millis()
         };
         // A writer announced a newer image and then stopped answering, so the newest image is not known.
-        if let Some(announcement) = self.unfinished_change(repository, tag, change.stamp, &image)
+        if let Some(announcement) = self.unfinished_change(repository, tag, stamp, &image)
             && let Some(writer) = peers.discovery.member(&announcement.stamp.node)
             && (announcement.is_unanswered || !peers.answers(&writer))
         {
@@ -174,7 +178,7 @@ impl NameResolver {
             });
         }
         // Otherwise the newest image is known, but the member that set the tag may not be answering.
-        let holder = peers.discovery.member(&change.stamp.node).filter(|member| !peers.answers(member))?;
+        let holder = peers.discovery.member(&stamp.node).filter(|member| !peers.answers(member))?;
         let is_overdue = !holder.connected && is_long_ago(holder.seen_ms);
         Some(AwaitedImage { newest: Some(image), holder: label(&holder), is_overdue })
     }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use dockless_oci::RepositoryName;
 use dockless_peers::{JOINED_WITHIN, Uncompared};
-use dockless_registry::Freshness;
 use dockless_runtime::{Backoff, timeout};
 use futures_util::stream::{self, StreamExt as _};
 
@@ -81,7 +80,8 @@ impl NameResolver {
     /// digests of a repository have answered.
     async fn compare(&self, repository: &RepositoryName) -> bool {
         let lookup = self.read_names(repository, None).await;
-        if lookup.freshness == Freshness::Current
+        if lookup.is_confirmed
+            && !lookup.is_partial
             && let Some(was_asked) = self.peers.join.brought().get_mut(repository)
         {
             *was_asked = true;

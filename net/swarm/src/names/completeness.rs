@@ -7,33 +7,31 @@ use std::collections::BTreeSet;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
-use dockless_peers::Gap;
-use dockless_registry::NamesError;
+use dockless_registry::{Freshness, NamesError};
 
 use super::{NameLookup, NameResolver};
 
 impl NameResolver {
-    /// Returns why the list from a lookup may be incomplete, or `None` if it is complete. The `failed` members have not
-    /// sent their part of it.
-    pub(super) fn gap_in(
+    /// Fails if the list from a lookup may be incomplete. The `failed` members have not sent their part of it.
+    pub(super) fn completeness(
         &self,
         repository: &RepositoryName,
         lookup: &NameLookup,
         failed: &BTreeSet<NodeId>,
-    ) -> Option<Gap> {
+    ) -> Result<Freshness, NamesError> {
         let NameLookup { coverage, found, .. } = lookup;
         if self.peers.is_only_member() {
-            return None;
+            return Ok(Freshness::Current);
         }
         let has_replica = self.locator.has_replica(repository);
         // No other member has answered.
         if !self.is_answered(coverage) {
             let is_cut_off = has_replica && found.answered.is_empty();
-            return Some(if is_cut_off { Gap::CutOff } else { Gap::Doubt(coverage.why_unanswered()) });
+            return if is_cut_off { Ok(Freshness::Unconfirmed) } else { Err(coverage.why_unanswered()) };
         }
         // A node that has just connected may not have met the replica holders yet.
         if !has_replica && found.holders.is_empty() && self.is_joining(coverage) {
-            return Some(Gap::Doubt(NamesError::NotConnected));
+            return Err(NamesError::NotConnected);
         }
         // Check for a connected member that is changing the repository and has not answered. The replica holders may
         // not have its last push yet.
@@ -47,6 +45,6 @@ impl NameResolver {
             || coverage.holders_away
             || found.replica_holders_away > 0
             || self.holders_may_be_away(repository, None, &silent);
-        is_doubtful.then_some(Gap::Doubt(NamesError::ListersUnreachable))
+        if is_doubtful { Err(NamesError::ListersUnreachable) } else { Ok(Freshness::Current) }
     }
 }

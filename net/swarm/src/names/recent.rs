@@ -2,12 +2,14 @@
 //! announced.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_overlay::ANSWERS_REUSED_FOR;
-use dockless_registry::Freshness;
 use parking_lot::Mutex;
+
+use super::coverage::Coverage;
 
 /// The maximum number of names whose answers are kept.
 const REMEMBERED_MAX: usize = 10_000;
@@ -18,6 +20,15 @@ const PUSHING_FOR: Duration = Duration::from_secs(60);
 /// The time after its announcement by which another member is expected to have pushed or deleted a manifest.
 pub(super) const DONE_WITHIN: Duration = Duration::from_secs(2);
 
+/// How far the result of a lookup can be relied on.
+#[derive(Clone)]
+pub(super) struct Answer {
+    /// Whether every member has answered that may have acknowledged a newer change.
+    pub(super) is_confirmed: bool,
+    /// Who was reached; `None` if the result rests on a lease, or on several lookups.
+    pub(super) coverage: Option<Arc<Coverage>>,
+}
+
 /// Recent queries to other members about tags and manifests.
 #[derive(Default)]
 pub(super) struct RecentQueries(Mutex<Memory>);
@@ -26,7 +37,7 @@ pub(super) struct RecentQueries(Mutex<Memory>);
 struct Memory {
     /// When members were asked about a name, or about all names of a repository, and whether they answered. The key has
     /// `None` for all names.
-    answered: HashMap<(RepositoryName, Option<Reference>), (Duration, Freshness)>,
+    answered: HashMap<(RepositoryName, Option<Reference>), (Duration, Answer)>,
     /// Names that another member is about to change, and when it announced that.
     expected: HashMap<(RepositoryName, Reference), Duration>,
     /// For each repository, when this node last announced a change that is not done yet.
@@ -36,24 +47,36 @@ struct Memory {
 }
 
 impl RecentQueries {
-    /// Returns the cached result for `names` (`None` means all names), if each name was looked up recently.
-    pub(super) fn fresh(
+    /// The recent answer about a name, or about all names.
+    pub(super) fn exact(
         &self,
         repository: &RepositoryName,
-        names: Option<&[Reference]>,
+        name: Option<&Reference>,
         now: Duration,
-    ) -> Option<Freshness> {
+    ) -> Option<Answer> {
         let memory = self.0.lock();
-        let recent_answer = |name: Option<&Reference>| {
-            let (at, freshness) = memory.answered.get(&(repository.clone(), name.cloned()))?;
-            (now.saturating_sub(*at) < ANSWERS_REUSED_FOR).then_some(*freshness)
-        };
-        if let Some(freshness) = recent_answer(None) {
-            return Some(freshness);
+        let (at, answer) = memory.answered.get(&(repository.clone(), name.cloned()))?;
+        (now.saturating_sub(*at) < ANSWERS_REUSED_FOR).then(|| answer.clone())
+    }
+
+    /// The recent answer about all names, or else about each of `names`.
+    pub(super) fn covering(
+        &self,
+        repository: &RepositoryName,
+        names: &[Reference],
+        now: Duration,
+    ) -> Option<Answer> {
+        if let Some(answer) = self.exact(repository, None, now) {
+            return Some(answer);
         }
-        let answers: Option<Vec<Freshness>> = names?.iter().map(|name| recent_answer(Some(name))).collect();
-        let is_confirmed = answers?.iter().all(|freshness| *freshness == Freshness::Current);
-        Some(if is_confirmed { Freshness::Current } else { Freshness::Unconfirmed })
+        if let [name] = names {
+            return self.exact(repository, Some(name), now);
+        }
+        let mut is_confirmed = true;
+        for name in names {
+            is_confirmed &= self.exact(repository, Some(name), now)?.is_confirmed;
+        }
+        Some(Answer { is_confirmed, coverage: None })
     }
 
     pub(super) fn note(
@@ -61,7 +84,7 @@ impl RecentQueries {
         repository: &RepositoryName,
         names: Option<&[Reference]>,
         now: Duration,
-        freshness: Freshness,
+        answer: &Answer,
     ) {
         let mut memory = self.0.lock();
         if memory.answered.len() >= REMEMBERED_MAX {
@@ -70,7 +93,7 @@ impl RecentQueries {
         let names: Vec<Option<Reference>> =
             names.map_or_else(|| vec![None], |names| names.iter().cloned().map(Some).collect());
         for name in names {
-            memory.answered.insert((repository.clone(), name), (now, freshness));
+            memory.answered.insert((repository.clone(), name), (now, answer.clone()));
         }
     }
 

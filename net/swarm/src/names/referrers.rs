@@ -1,7 +1,6 @@
 //! Fetches the referrers of a manifest from other members.
 //!
-//! Referrers are the manifests, such as signatures, that name another manifest as their *subject*. A *gap* is a reason
-//! why the list of referrers may be incomplete.
+//! Referrers are the manifests, such as signatures, that name another manifest as their *subject*.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,8 +9,8 @@ use dockless_meta::NodeId;
 use dockless_oci::{Digest, Index, Reference, RepositoryName};
 use dockless_overlay::ANSWERS_REUSED_FOR;
 use dockless_peers::calls::{self, Reply};
-use dockless_peers::{Gap, PeerError, ledger};
-use dockless_registry::{Error, ListOf, NamesError};
+use dockless_peers::{PeerError, ledger};
+use dockless_registry::{Checked, Error, Freshness, NamesError};
 use dockless_runtime::timeout;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
@@ -34,12 +33,12 @@ impl NameResolver {
         &self,
         repository: &RepositoryName,
         subject: &Digest,
-    ) -> Result<(), NamesError> {
+    ) -> Checked<Result<(), Error>> {
         let key = (repository.clone(), subject.clone());
         let begun = self.peers.runtime.clock.monotonic();
         let is_recent = self.referrers_listed.get(&key).is_some_and(|at| begun < at + ANSWERS_REUSED_FOR);
         if is_recent && self.locator.writers(repository).is_empty() {
-            return Ok(());
+            return Checked::current(Ok(()));
         }
 
         // List the referrers on the members, and copy them.
@@ -66,32 +65,37 @@ impl NameResolver {
         // Decide whether the list may be incomplete.
         let may_be_hidden =
             !self.peers.registry.is_mirrored(repository) && self.may_hide_referrers(&lookup, &failed);
-        let gap = match &copied {
-            Err(error) => Some(Gap::Doubt(error.clone())),
-            Ok(()) if may_be_hidden => Some(Gap::Doubt(NamesError::ListersUnreachable)),
+        let completeness = match &copied {
+            Err(error) => Err(error.clone()),
+            Ok(()) if may_be_hidden => Err(NamesError::ListersUnreachable),
             // Check again with a lookup of the whole repository. The doubt may concern only the subject, because
             // members without a replica do not know that the push of the subject has ended.
             Ok(()) if lookup.coverage.holders_away => {
-                self.gap_in(repository, &Box::pin(self.read_names(repository, None)).await, &failed)
+                self.completeness(repository, &Box::pin(self.read_names(repository, None)).await, &failed)
             }
-            Ok(()) => self.gap_in(repository, &lookup, &failed),
+            Ok(()) => self.completeness(repository, &lookup, &failed),
         };
-        let is_complete = gap.is_none() && failed.is_empty() && !is_source_down;
-        if let Some(gap) = gap {
-            self.peers.note_gap(ListOf::Referrers(repository.clone(), subject.clone()), gap);
-        }
-        copied?;
-        // A registry that is down causes an error only if the subject was not pushed to the swarm, because the subject
-        // may then come from that registry.
-        if may_be_hidden
-            || (is_source_down && ledger::is_only_cached(&self.peers.registry, repository, subject)?)
+        if lookup.is_reusable
+            && completeness == Ok(Freshness::Current)
+            && failed.is_empty()
+            && !is_source_down
         {
-            return Err(NamesError::ReferrersIncomplete);
-        }
-        if lookup.is_reusable && is_complete {
             self.referrers_listed.insert(key, begun);
         }
-        Ok(())
+        let gathered = copied.and_then(|()| {
+            // A registry that is down causes an error only if the subject was not pushed to the swarm, because the
+            // subject may then come from that registry.
+            let lacks_source =
+                is_source_down && ledger::is_only_cached(&self.peers.registry, repository, subject)?;
+            if may_be_hidden || lacks_source { Err(NamesError::ReferrersIncomplete) } else { Ok(()) }
+        });
+        // In a swarm of two storage members, either one may list referrers without the other. Lists of tags stay
+        // unconfirmed, because retention rules delete images based on them.
+        let completeness = match completeness {
+            Ok(Freshness::Unconfirmed) if self.peers.only_partner().is_some() => Ok(Freshness::Current),
+            completeness => completeness.map_err(Error::from),
+        };
+        Checked::new(gathered.map_err(Error::from), completeness)
     }
 
     /// Whether connected members that did not respond may have the only replicas of a referrer.

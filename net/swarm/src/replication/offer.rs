@@ -15,6 +15,7 @@ use dockless_peers::calls::{self, Outgoing, REPLICATION_ANSWER_MAX};
 use dockless_peers::ledger::{CHANGED_MAX, blobs_in, blobs_of, latest_changes};
 use dockless_peers::wire::{Offer, OfferedManifest, Receipt};
 use dockless_peers::{ChangesQuery, LocalReplicas as _, PeerError};
+use dockless_registry::Missing;
 use dockless_transport::Member;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -251,7 +252,7 @@ impl Replication {
         if let Some(Keeper::Tag { tag, .. }) = keeper
             && !self.state.role_in(repository).is_holder
         {
-            Box::pin(self.names.refresh(repository, Some(&[Reference::Tag(tag)]))).await;
+            Box::pin(self.names.catch_up(repository, &[Reference::Tag(tag)])).await;
         }
         let view = self.peers.registry.stored().view()?;
         let is_tagged = matches!(view.keeper(repository, manifest)?, Some(Keeper::Tag { .. }));
@@ -260,7 +261,7 @@ impl Replication {
             return Ok(false);
         }
         drop(view);
-        Ok(self.names.confirm_absent(repository, Some(&Reference::Digest(blob.clone()))).await.is_ok())
+        Ok(self.names.confirm_absent(repository, Missing::Blob(blob)).await.is_ok())
     }
 
     async fn offer_names(

@@ -8,8 +8,8 @@ use dockless_meta::NodeId;
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    AnnouncedChange, AwaitedImage, BlobLink, Copies, Error, Freshness, LatestBuild, ListOf, Names,
-    NamesError, Survey,
+    AnnouncedChange, BlobLink, Checked, Copies, Error, Freshness, LatestBuild, Missing, Names, NamesError,
+    Survey, TagAnswers,
 };
 use dockless_runtime::async_trait;
 
@@ -24,6 +24,21 @@ impl Swarm {
     /// The running parts of this node, if it is in a swarm and shares the repository.
     pub(crate) fn running_for(&self, repository: &RepositoryName) -> Option<Arc<Running>> {
         self.connection.running().filter(|running| running.peers.sharing.is_shared(repository))
+    }
+
+    /// Like [`Swarm::running_for`]. Fails while this node reconnects, because the others may then know anything.
+    fn connected_for(&self, repository: &RepositoryName) -> Result<Option<Arc<Running>>, NamesError> {
+        match self.connection.running() {
+            Some(running) if running.peers.sharing.is_shared(repository) => Ok(Some(running)),
+            None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
+            _ => Ok(None),
+        }
+    }
+
+    /// An agent or a guest only caches another registry. So do the other nodes of its swarm, so its lists need no
+    /// confirmation.
+    pub(crate) fn unless_agent<T>(&self, list: Checked<T>) -> Checked<T> {
+        if self.connection.settings.is_agent { Checked::current(list.with_gap().0) } else { list }
     }
 
     /// Announces a push or a deletion, and waits until enough members have a copy of the change.
@@ -59,18 +74,31 @@ impl Swarm {
 
 #[async_trait]
 impl Names for Swarm {
-    async fn refresh(&self, repository: &RepositoryName, names: Option<&[Reference]>) -> Freshness {
-        let Some(running) = self.connection.running() else {
-            return if self.connection.is_reconnecting() {
-                Freshness::Unconfirmed
-            } else {
-                Freshness::Current
-            };
-        };
-        if !running.peers.sharing.is_shared(repository) {
-            return Freshness::Current;
+    async fn look_up_tag(&self, repository: &RepositoryName, tag: &Tag) -> TagAnswers {
+        match self.connected_for(repository) {
+            Ok(Some(running)) => running.names.look_up_tag(repository, tag).await,
+            Ok(None) => TagAnswers::ALONE,
+            Err(why) => TagAnswers { is_confirmed: false, awaited: None, may_exist: Some(why) },
         }
-        running.names.refresh(repository, names).await
+    }
+
+    async fn look_up_tags(&self, repository: &RepositoryName) -> Result<Freshness, NamesError> {
+        let completeness = match self.connected_for(repository) {
+            Ok(Some(running)) => running.names.look_up_tags(repository).await,
+            Ok(None) => Ok(Freshness::Current),
+            Err(why) => Err(why),
+        };
+        // See `unless_agent`.
+        if self.connection.settings.is_agent && completeness != Err(NamesError::ListIncomplete) {
+            return Ok(Freshness::Current);
+        }
+        completeness
+    }
+
+    async fn catch_up(&self, repository: &RepositoryName, names: &[Reference]) {
+        if let Some(running) = self.running_for(repository) {
+            running.names.catch_up(repository, names).await;
+        }
     }
 
     async fn refresh_completely(&self, repository: &RepositoryName) -> bool {
@@ -124,10 +152,6 @@ impl Names for Swarm {
         self.on_change(repository, false).await.map(drop)
     }
 
-    fn awaited_image(&self, repository: &RepositoryName, tag: &Tag) -> Option<AwaitedImage> {
-        self.connection.running()?.names.awaited_image(repository, tag)
-    }
-
     fn is_spread(&self, repository: &RepositoryName) -> bool {
         self.connection.running().is_some_and(|running| running.locator.replicas().is_spread(repository))
     }
@@ -135,38 +159,17 @@ impl Names for Swarm {
     async fn confirm_absent(
         &self,
         repository: &RepositoryName,
-        name: Option<&Reference>,
+        missing: Missing<'_>,
     ) -> Result<(), NamesError> {
-        match self.connection.running() {
-            Some(running) if running.peers.sharing.is_shared(repository) => {
-                running.names.confirm_absent(repository, name).await
-            }
-            None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
-            _ => Ok(()),
-        }
+        let Some(running) = self.connected_for(repository)? else { return Ok(()) };
+        running.names.confirm_absent(repository, missing).await
     }
 
-    fn confirm_not_uploaded(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), NamesError> {
-        match self.running_for(repository) {
-            Some(running) if running.names.upload_may_be_away(repository, digest) => {
-                Err(NamesError::UploadUnreachable(digest.clone()))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn confirm_list(&self, list: &ListOf, begun: Duration) -> Result<Freshness, NamesError> {
+    fn confirm_catalog(&self) -> Result<Freshness, NamesError> {
         match self.connection.running() {
-            // An agent or a guest only caches another registry. So do the other nodes of its swarm, so its lists need
-            // no confirmation.
+            // See `unless_agent`.
             _ if self.connection.settings.is_agent => Ok(Freshness::Current),
-            Some(running) => {
-                let freshness = running.peers.confirm_list(list, begun)?;
-                // In a swarm of two storage members, either one may list referrers without the other. Lists of tags
-                // stay unconfirmed, because retention rules delete images based on them.
-                let is_answer = matches!(list, ListOf::Referrers(..)) && self.is_one_of_two();
-                Ok(if is_answer { Freshness::Current } else { freshness })
-            }
+            Some(running) => running.peers.confirm_catalog(),
             None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
             None => Ok(Freshness::Current),
         }
@@ -186,13 +189,8 @@ impl Names for Swarm {
     }
 
     async fn manifests_elsewhere(&self, repository: &RepositoryName) -> Result<Vec<Digest>, NamesError> {
-        match self.connection.running() {
-            Some(running) if running.peers.sharing.is_shared(repository) => {
-                running.names.manifests_elsewhere(repository).await
-            }
-            None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
-            _ => Ok(Vec::new()),
-        }
+        let Some(running) = self.connected_for(repository)? else { return Ok(Vec::new()) };
+        running.names.manifests_elsewhere(repository).await
     }
 
     async fn stored_elsewhere(
@@ -200,13 +198,8 @@ impl Names for Swarm {
         repository: &RepositoryName,
         kind: ReferenceKind,
     ) -> Result<Vec<Digest>, NamesError> {
-        match self.connection.running() {
-            Some(running) if running.peers.sharing.is_shared(repository) => {
-                running.names.stored_elsewhere(repository, kind).await
-            }
-            None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
-            _ => Ok(Vec::new()),
-        }
+        let Some(running) = self.connected_for(repository)? else { return Ok(Vec::new()) };
+        running.names.stored_elsewhere(repository, kind).await
     }
 
     async fn survey(&self) -> Survey {
@@ -250,8 +243,12 @@ impl Names for Swarm {
         &self,
         repository: &RepositoryName,
         subject: &Digest,
-    ) -> Result<(), NamesError> {
-        let Some(running) = self.running_for(repository) else { return Ok(()) };
-        running.names.gather_referrers(repository, subject).await
+    ) -> Checked<Result<(), Error>> {
+        let gathered = match self.connected_for(repository) {
+            Ok(Some(running)) => running.names.gather_referrers(repository, subject).await,
+            Ok(None) => Checked::current(Ok(())),
+            Err(why) => Checked::new(Ok(()), Err(why.into())),
+        };
+        self.unless_agent(gathered)
     }
 }

@@ -3,7 +3,7 @@
 use dockless_oci::{Digest, RepositoryName};
 use dockless_peers::calls::{self, Done, Outgoing};
 use dockless_peers::{LISTED_MAX, Response, ids};
-use dockless_registry::{Caller, ListOf, Page, SearchTerms, TagConflict};
+use dockless_registry::{Caller, Page, SearchTerms, TagConflict};
 use dockless_rest::nodes::{
     ContestedTag, Forget, Forgotten, JoinToken, Leave, Left, Membership, Merge, NameConflict, Provider,
     Providers, ReplicaCount, Resolve, Rotate, SwarmMember, SwarmMembers, SwarmRepositories, SwarmStatus,
@@ -148,10 +148,8 @@ impl Swarm {
             }
             Operation::ListSwarmRepositories => {
                 let running = self.connection.running().ok_or(SwarmError::Alone)?;
-                let contents = running.peers.registry.contents();
-                let listed = contents
-                    .check(ListOf::Repositories, running.peers.page_of_repositories(None, LISTED_MAX));
-                let Page { items: mut names, next } = match listed.await.complete() {
+                let listed = self.unless_agent(running.peers.page_of_repositories(None, LISTED_MAX).await);
+                let Page { items: mut names, next } = match listed.complete() {
                     Ok((page, _)) => page,
                     Err(error) => {
                         return Ok(Some(Response::refusal(

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Descriptor, Digest, ImageManifest, Reference, RepositoryName, Tag, media_type};
-use dockless_registry::{Action, ClientInfo, Error, Gate, PutRequest, RequestContext, TagCondition};
+use dockless_registry::{
+    Action, ClientInfo, Error, Gate, Lookup, PutRequest, RequestContext, TagCondition, TagUse,
+};
 
 use super::{Kind, malformed, unknown};
 use crate::formats::files::{Item, Meta};
@@ -68,9 +70,9 @@ pub(super) async fn signed_list(
 
 async fn read_through(gate: Gate<'_>, context: &RequestContext, kind: Kind) -> Result<Files, ApiError> {
     let reference = reference(kind);
-    gate.confirm_record(&context.repository, &reference).await?;
-    let manifest = match gate.manifest(context, &reference, ClientInfo::default()).await {
-        Ok((manifest, _)) => manifest,
+    let pulled = gate.pull(context, &reference, TagUse::Record, ClientInfo::default()).await;
+    let manifest = match pulled.and_then(Lookup::found) {
+        Ok(((manifest, _), _)) => manifest,
         Err(Error::ManifestUnknown | Error::NameUnknown) => return Ok(Files::default()),
         Err(error) => return Err(error.into()),
     };

@@ -79,8 +79,7 @@ pub(super) async fn tagged(
     }
     let tags = registry.contents().shown_tags(&call.caller, &context.repository, tags)?;
     let mut found = Vec::new();
-    let (view, freshness) = registry.contents().repository(&context.repository).await?.complete()?;
-    call.gate().confirm_list(freshness)?;
+    let view = registry.contents().confirmed(registry.contents().repository(&context.repository).await?)?;
     let known = tags.iter().map(|tag| view.tag(tag)).collect::<Result<Vec<_>, _>>()?;
     drop(view);
     for (tag, known) in tags.into_iter().zip(known) {
@@ -126,7 +125,7 @@ async fn chain_of(
     }
     // Tags are listed whether or not the trust policy serves their images, as in `/v2`.
     let gate = call.gate().for_report();
-    let manifest = gate.look_up(context, &Reference::Tag(tag.clone())).await?.0;
+    let manifest = gate.read_manifest(context, &Reference::Tag(tag.clone())).await?.0;
     let digest = manifest.digest.clone();
     if let Some(ids) = legacy.chains.0.get(&digest) {
         return Ok((digest, ids));

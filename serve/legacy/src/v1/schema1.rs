@@ -121,7 +121,7 @@ async fn find_digest(
             None => {
                 // The trust policy applies to the one image that is then served.
                 let (gate, reference) = (call.gate().for_report(), Reference::Digest(tagged.digest.clone()));
-                let manifest = gate.look_up(&tagged.context, &reference).await?.0;
+                let manifest = gate.read_manifest(&tagged.context, &reference).await?.0;
                 let found = image::read_image(gate, tagged.context.clone(), manifest, &PLATFORM).await?;
                 let chain = describe(&found.image);
                 let payload =

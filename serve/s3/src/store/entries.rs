@@ -44,9 +44,7 @@ impl ObjectStore {
     pub(crate) async fn gather(&self, place: &Place) -> S3Result<()> {
         let mut is_gathered = place.gathered.lock().await;
         if !*is_gathered {
-            let freshness =
-                self.registry.contents().gather_objects(&place.repository).await.map_err(of_registry)?;
-            place.gate(&self.registry).confirm_list(freshness).map_err(of_registry)?;
+            self.registry.contents().gather_objects(&place.repository).await.map_err(of_registry)?;
             *is_gathered = true;
         }
         Ok(())

@@ -9,7 +9,7 @@ use dockless_fetch::conformance::Offer;
 use dockless_fetch::{Manifest, RequestContext, Source};
 use dockless_meta::MemoryLedger;
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{BlobBody, Error, Freshness, InternalRegistry, Parts};
+use dockless_registry::{BlobBody, ClientInfo, Doubt, Error, Freshness, InternalRegistry, Parts, TagUse};
 use dockless_runtime::{BoxFuture, Clock, MetricRegistry, Runtime};
 use dockless_store::MemoryStore;
 
@@ -92,8 +92,16 @@ impl Node {
         for meaning in self.registry.owner_gate().resolve(&context(repository), Some(&reference)).await? {
             let dockless_registry::Meaning::Readable(context) = meaning else { continue };
             let read = async {
-                let freshness = self.registry.resolver().refresh(&context.repository, &reference).await?;
-                Ok((self.registry.manifest(&context, &reference).await?.digest, freshness))
+                let pull = self.registry.owner_gate().pull(
+                    &context,
+                    &reference,
+                    TagUse::Pull,
+                    ClientInfo::default(),
+                );
+                let ((manifest, _), doubt) = pull.await?.found()?;
+                let freshness =
+                    if doubt == Some(Doubt::Upstream) { Freshness::Stale } else { Freshness::Current };
+                Ok((manifest.digest, freshness))
             };
             match read.await {
                 Ok(manifest) => return Ok(manifest),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dockless_access::Principal;
+use dockless_contents::{ClientInfo, Lookup, TagUse};
 use dockless_fetch::conformance::faulty::SourceFault;
 use dockless_fetch::conformance::memory::Bring;
 use dockless_fetch::conformance::private::PrivateSource;
@@ -76,11 +77,15 @@ impl Source for Front {
         let head = answer(
             self.registry
                 .owner_gate()
-                .manifest_head(context, reference, &dockless_contents::ClientInfo::default())
-                .await,
+                .manifest_head(context, reference, TagUse::Pull, &ClientInfo::default())
+                .await
+                .and_then(Lookup::found),
         )?;
         let manifest = answer(self.registry.manifest(context, reference).await)?;
-        assert_eq!(head.map(|head| head.digest), manifest.as_ref().map(|manifest| manifest.digest.clone()));
+        assert_eq!(
+            head.map(|(head, _)| head.digest),
+            manifest.as_ref().map(|manifest| manifest.digest.clone())
+        );
         Ok(manifest)
     }
 
@@ -105,13 +110,7 @@ impl Source for Front {
         let page = answer(
             self.registry
                 .stored()
-                .search_with(
-                    |_| true,
-                    &caller(principal),
-                    &dockless_contents::SearchTerms::default(),
-                    None,
-                    None,
-                )
+                .search(&caller(principal), &dockless_contents::SearchTerms::default(), None, None)
                 .await,
         )?;
         Ok(page.map(|page| page.items).unwrap_or_default())

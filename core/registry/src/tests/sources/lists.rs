@@ -69,8 +69,7 @@ fn lists_of_all_sources_are_merged_in_byte_order() {
             let caller = Caller::anonymous();
             let listed = walk(n, |last| {
                 machine
-                    .run(registry.stored().search_with(
-                        |_| true,
+                    .run(registry.stored().search(
                         &caller,
                         &dockless_contents::SearchTerms::default(),
                         Some(n),
@@ -99,8 +98,7 @@ fn the_catalog_contains_only_visible_repositories_of_sources() {
     let caller = Caller::with_rules(Some("alice"), vec![rule]);
     let listed = walk(1, |last| {
         machine
-            .run(machine.registry.stored().search_with(
-                |_| true,
+            .run(machine.registry.stored().search(
                 &caller,
                 &dockless_contents::SearchTerms::default(),
                 Some(1),
@@ -111,8 +109,7 @@ fn the_catalog_contains_only_visible_repositories_of_sources() {
     assert_eq!(listed, ["team/own", "team/tool"]);
     let blind = Caller::with_rules(Some("bob"), Vec::new());
     assert!(matches!(
-        machine.run(machine.registry.stored().search_with(
-            |_| true,
+        machine.run(machine.registry.stored().search(
             &blind,
             &dockless_contents::SearchTerms::default(),
             None,
@@ -133,8 +130,7 @@ fn a_source_that_fails_does_not_fail_a_list() {
         let began = clock.monotonic();
         assert_eq!(machine.tags("app"), ["1", "empty", "own"], "{fault:?}");
         let page = machine
-            .run(machine.registry.stored().search_with(
-                |_| true,
+            .run(machine.registry.stored().search(
                 &Caller::anonymous(),
                 &dockless_contents::SearchTerms::default(),
                 None,

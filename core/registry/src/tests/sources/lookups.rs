@@ -29,13 +29,7 @@ fn outcomes(first: SourceFault, second: SourceFault) -> (Error, Error) {
     });
     let (_, blobs) = app();
     let manifest = machine.run(machine.registry.manifest(&context("app"), &tagged("1"))).unwrap_err();
-    let head = machine
-        .run(machine.registry.owner_gate().manifest_head(
-            &context("app"),
-            &tagged("1"),
-            &dockless_contents::ClientInfo::default(),
-        ))
-        .unwrap_err();
+    let head = machine.head(&context("app"), &tagged("1")).unwrap_err();
     assert_eq!(std::mem::discriminant(&manifest), std::mem::discriminant(&head), "HEAD and GET agree");
     let blob = machine.run(get_blob(&machine.registry, &context("app"), &blobs[1].0)).unwrap_err();
     let size = machine.run(machine.registry.resolver().blob_size(&context("app"), &blobs[1].0));

@@ -44,8 +44,15 @@ fn pulls_are_recorded_with_their_source() {
     machine.run(async {
         registry
             .owner_gate()
-            .manifest_head(&as_user("app", "alice"), &tagged("1"), &dockless_contents::ClientInfo::default())
+            .manifest_head(
+                &as_user("app", "alice"),
+                &tagged("1"),
+                dockless_contents::TagUse::Pull,
+                &dockless_contents::ClientInfo::default(),
+            )
             .await
+            .unwrap()
+            .found()
             .unwrap();
         registry.manifest(&as_user("app", "alice"), &tagged("1")).await.unwrap();
         registry.resolver().blob_size(&context("app"), &blobs[1].0).await.unwrap();

@@ -236,13 +236,7 @@ impl Client {
                 assert!(tags.iter().all(|tag| offer.tags.contains_key(tag) || tag.as_str() == "mine"));
                 self.registry
                     .stored()
-                    .search_with(
-                        |_| true,
-                        &Caller::anonymous(),
-                        &dockless_contents::SearchTerms::default(),
-                        None,
-                        None,
-                    )
+                    .search(&Caller::anonymous(), &dockless_contents::SearchTerms::default(), None, None)
                     .await
                     .unwrap();
             }

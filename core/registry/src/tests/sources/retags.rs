@@ -35,9 +35,14 @@ fn a_pull_after_a_tag_was_moved_gets_the_new_image() {
         assert_eq!(second.unwrap().digest, digest_of(&new));
         let head = registry
             .owner_gate()
-            .manifest_head(&app, &reference, &dockless_contents::ClientInfo::default())
+            .manifest_head(
+                &app,
+                &reference,
+                dockless_contents::TagUse::Pull,
+                &dockless_contents::ClientInfo::default(),
+            )
             .now_or_never();
-        assert_eq!(head.unwrap().unwrap().digest, digest_of(&new));
+        assert_eq!(head.unwrap().unwrap().found().unwrap().0.digest, digest_of(&new));
     });
     assert_ne!(digest_of(&new), digest_of(&offers()[0]));
 }
