@@ -10,23 +10,20 @@ use dockless_cluster::Cluster;
 use dockless_config::failure::Failure;
 use dockless_config::{AgentToken, ConfigError, Settings};
 use dockless_oci::Digest;
-use dockless_registry::jobs::{JobError, Jobs, QueryHandler, Topology};
+use dockless_registry::jobs::{Jobs, Question, Topology};
 use dockless_rest::agents::{Server, ServerList};
-use dockless_runtime::{ProblemKind, Runtime, Worker, async_trait};
+use dockless_runtime::{ProblemKind, Runtime, Worker};
 use dockless_tls::{Certificates, machine_names};
-use futures_util::future::join_all;
 use http::StatusCode;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use super::cluster::{json, refusal};
 use super::{Context, Services};
 
-/// The kind of the queries between servers.
-const KIND: &str = "client-addresses";
+/// Asks another server for its addresses.
+const ADDRESSES: Question<(), Server> = Question::new("client-addresses", Duration::from_secs(2));
 
-/// How long a server may take to say its addresses, and how long they count.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// How long the addresses of another server count.
 const ANSWER_HOLDS: Duration = Duration::from_secs(60);
 
 /// How often `cluster.agent_token_file` is read.
@@ -72,7 +69,7 @@ impl AgentServer {
             configured_token: settings.cluster_agent_token(&*runtime.disk)?.into(),
             others: Mutex::default(),
         });
-        server.jobs.queries().handle(KIND, Arc::<Self>::downgrade(&server));
+        ADDRESSES.answer(&server.jobs, &server, |server, _, ()| async move { Ok(server.own().await) });
         if settings.cluster.agent_token_file.is_some() {
             let settings = Arc::new(Settings::clone(settings));
             Worker::every(runtime, "reloading the token of agents", RELOAD_EVERY)
@@ -129,17 +126,14 @@ impl AgentServer {
                     let (server, asked_at) = others.entry(other.id.clone()).or_insert_with(unknown);
                     if server.urls.is_empty() || now >= *asked_at + ANSWER_HOLDS {
                         *asked_at = now;
-                        due.push(other);
+                        due.push(other.clone());
                     }
                 }
             }
-            let within = (&*self.runtime.clock, ANSWER_MAX);
-            let asking = due
-                .into_iter()
-                .map(|other| self.jobs.queries().ask::<Server>(within, other, (KIND, Value::Null)));
-            let (answers, own) = (join_all(asking).await, self.own().await);
+            let answers = ADDRESSES.ask_all(&self.jobs, &due, &()).await;
+            let own = self.own().await;
             let mut others = self.others.lock();
-            for server in answers.into_iter().flatten() {
+            for (_, server) in answers.answered {
                 others.entry(server.id.clone()).and_modify(|(known, _)| *known = server);
             }
             json(&ServerList {
@@ -159,13 +153,6 @@ impl AgentServer {
         let has_tls = urls.iter().any(|url| url.starts_with("https:"));
         let authority = self.tls.as_ref().filter(|_| has_tls).map(|tls| tls.trust().pem);
         Server { id: self.jobs.workers().own.id, urls, authority, zone: self.zone.clone() }
-    }
-}
-
-#[async_trait]
-impl QueryHandler for AgentServer {
-    async fn answer(&self, _member: &str, _body: Value) -> Result<Value, JobError> {
-        Ok(json!(self.own().await))
     }
 }
 

@@ -478,7 +478,6 @@ async fn open_registry(
     }
     cluster.attach(registry.clone(), own_blobs);
     cluster.register(metrics);
-    registry.retention().share_uses_with(&[swarm.clone(), cluster.clone()]);
     cluster::share_logins(settings, &cluster, access.clone());
     registry.jobs().connect(&[swarm.clone(), cluster.clone()]);
     let live = opened.start(

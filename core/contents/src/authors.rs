@@ -16,16 +16,15 @@ use std::time::Duration;
 use dockless_local::{Error, LocalStorage, Requester};
 use dockless_meta::{CommandChanges, EventFollower, ImageChange, Origin};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::{Backoff, BoxFuture, Worker, async_trait, timeout};
+use dockless_runtime::{Backoff, BoxFuture, Worker, timeout};
 use futures_util::future::join_all;
-use serde_json::{Value, json};
 
 use self::rows::{Entries, Key};
 use crate::holders::Holders;
-use crate::jobs::{JobError, QueryHandler, Rank, Topology, Unanswered};
+use crate::jobs::{Question, Rank, Topology, Unanswered};
 
-/// The kind of the queries between members.
-const KIND: &str = "authors";
+/// Asks for the rows with these keys.
+const AUTHORS: Question<Vec<Key>, BTreeMap<Key, Entries>> = Question::new("authors", ANSWER_WITHIN);
 
 /// The timeout of each step of a lookup at other members. It is short, because a list of tags or changes is useful even
 /// without the user names.
@@ -72,7 +71,12 @@ impl Authors {
     /// Starts the background tasks that write, fetch and delete the rows.
     pub(crate) fn start(holders: Holders) -> Arc<Self> {
         let authors = Arc::new(Self { local: holders.fetcher.local.clone(), holders });
-        authors.holders.jobs.queries().handle(KIND, Arc::<Self>::downgrade(&authors));
+        AUTHORS.answer(&authors.holders.jobs, &authors, |authors, member, keys| async move {
+            let jobs = &authors.holders.jobs;
+            let is_shared = |key: &Key| key.repository().is_some_and(|name| jobs.shares_with(&member, &name));
+            let keys = keys.into_iter().take(KEYS_MAX).filter(is_shared).collect();
+            Ok(authors.read(keys).await?)
+        });
         let local = &authors.local;
         let saving = Worker::on_demand(&local.runtime, "storing who made changes").until(local.stopping());
         saving.woken_by(local.unsaved_authors.added.clone()).spawn(&authors, Self::save_and_pause);
@@ -245,17 +249,14 @@ impl Authors {
             return (found, unanswered);
         }
         let jobs = &self.holders.jobs;
-        let within = (&*self.local.runtime.clock, ANSWER_WITHIN);
         let others = jobs.workers().others;
         let mut asking = Vec::new();
         for (member, keys) in &by_member {
             let worker = others.iter().find(|worker| worker.id == *member);
             asking.extend(keys.chunks(KEYS_MAX).map(|keys| async move {
                 let Some(worker) = worker else { return (keys, Err(Unanswered::Silent)) };
-                (
-                    keys,
-                    jobs.queries().ask::<BTreeMap<Key, Entries>>(within, worker, (KIND, json!(keys))).await,
-                )
+                let request = keys.iter().copied().cloned().collect();
+                (keys, AUTHORS.ask(jobs, worker, &request).await)
             }));
         }
         for (keys, answer) in join_all(asking).await {
@@ -266,8 +267,8 @@ impl Authors {
                         keys.iter().filter_map(|key| answer.remove_entry(*key)).collect(),
                     );
                 }
-                Err(Unanswered::Silent) => unanswered.extend(keys),
-                Err(Unanswered::Unsupported) => {}
+                Err(Unanswered::Refused) => {}
+                Err(_) => unanswered.extend(keys),
             }
         }
         (found, unanswered)
@@ -357,17 +358,6 @@ impl Wanted {
 
     fn entry_in<'a>(&self, found: &'a BTreeMap<Key, Entries>) -> Option<&'a (u64, String)> {
         found.get(&self.key)?.iter().find(|(at_ms, _)| self.at_ms.is_none_or(|wanted| wanted == *at_ms))
-    }
-}
-
-#[async_trait]
-impl QueryHandler for Authors {
-    async fn answer(&self, member: &str, body: Value) -> Result<Value, JobError> {
-        let keys: Vec<Key> = serde_json::from_value(body).map_err(|_| JobError::Refused)?;
-        let is_shared =
-            |key: &Key| key.repository().is_some_and(|name| self.holders.jobs.shares_with(member, &name));
-        let keys = keys.into_iter().take(KEYS_MAX).filter(is_shared).collect();
-        Ok(json!(self.read(keys).await.map_err(JobError::failed)?))
     }
 }
 

@@ -4,16 +4,16 @@
 //! that keeps no replicas. `fetcher.names` knows which members have which repository.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dockless_fetch::Fetcher;
 use dockless_local::Error;
 use dockless_oci::RepositoryName;
-use dockless_runtime::timeout;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use futures_util::{StreamExt as _, stream};
 
-use crate::jobs::{JobError, JobRequest, Jobs, Rank, Topology};
+use crate::jobs::{Jobs, Payload, Rank, RepositoryQuestion, Topology, Unanswered};
+
+/// The maximum number of members that are asked at once.
+const MEMBERS_AT_ONCE: usize = 64;
 
 /// Finds the holders of a repository, and sends requests to them.
 pub struct Holders {
@@ -61,24 +61,38 @@ impl Holders {
             .collect()
     }
 
-    /// Sends a request to a member's handler for `kind`, with `limit` as the timeout. Returns `None` if the member
-    /// refuses, for example because it does not share the repository.
-    pub async fn ask<T: DeserializeOwned>(
+    /// Asks one member. Returns `None` if the member refuses, for example because it does not share the repository.
+    pub async fn ask<Q: Payload, A: Payload>(
         &self,
+        question: &RepositoryQuestion<Q, A>,
         member: &str,
-        (kind, body): (&str, Value),
         repository: &RepositoryName,
-        limit: Duration,
-    ) -> Result<Option<T>, Error> {
-        let request = JobRequest { kind: kind.to_owned(), repository: repository.clone(), body };
-        let failed = |why: &dyn std::fmt::Display| {
-            Error::Unavailable(format!("asking the member {member:.8} about {repository} failed: {why}"))
-        };
-        match timeout(&*self.fetcher.local.runtime.clock, limit, self.jobs.request(member, request)).await {
-            Ok(Ok(answer)) => serde_json::from_value(answer).map(Some).map_err(|error| failed(&error)),
-            Ok(Err(JobError::Refused)) => Ok(None),
-            Ok(Err(error)) => Err(failed(&error)),
-            Err(_) => Err(failed(&"it did not answer in time")),
+        request: &Q,
+    ) -> Result<Option<A>, Error> {
+        match question.ask(&self.jobs, member, repository, request).await {
+            Ok(answer) => Ok(Some(answer)),
+            Err(Unanswered::Refused) => Ok(None),
+            Err(why) => Err(Error::Unavailable(format!(
+                "asking the member {member:.8} about {repository} failed: {why}"
+            ))),
         }
+    }
+
+    /// Asks `members` concurrently, and returns the results of [`Holders::ask`] in their order.
+    pub(crate) async fn ask_all<Q: Payload, A: Payload>(
+        &self,
+        question: &RepositoryQuestion<Q, A>,
+        members: &[String],
+        repository: &RepositoryName,
+        request: &Q,
+    ) -> Vec<Result<Option<A>, Error>> {
+        let mut asking = Vec::new();
+        for (place, member) in members.iter().enumerate() {
+            asking.push(async move { (place, self.ask(question, member, repository, request).await) });
+        }
+        // Unordered, so that a silent member does not keep the later ones from being asked.
+        let mut results: Vec<_> = stream::iter(asking).buffer_unordered(MEMBERS_AT_ONCE).collect().await;
+        results.sort_by_key(|(place, _)| *place);
+        results.into_iter().map(|(_, result)| result).collect()
     }
 }

@@ -12,11 +12,11 @@ use dockless_runtime::{Lru, MetricRegistry};
 
 use crate::authors::Authors;
 use crate::classifier::Classifier;
+use crate::contents::Contents;
 use crate::contents::history::TagHistory;
 use crate::contents::indexes::StoredIndexes;
 use crate::contents::listing::Listing;
 use crate::contents::tag_order::TagOrders;
-use crate::contents::{Contents, summaries};
 use crate::holders::Holders;
 use crate::jobs::Jobs;
 use crate::pull_counts::PullCounts;
@@ -80,7 +80,7 @@ impl Views {
         metrics: &MetricRegistry,
     ) -> Self {
         let local = &fetcher.local;
-        let jobs = Arc::<Jobs>::default();
+        let jobs = local.jobs.clone();
         let shared = SharedViews {
             authors: Authors::start(Holders { fetcher: fetcher.clone(), jobs: jobs.clone() }),
             indexes: StoredIndexes::new(local.clone(), &jobs),
@@ -97,7 +97,7 @@ impl Views {
             pulled_from_sources: Arc::new(Lru::new(PULLED_MAX)),
         };
         let views = Self::new(Arc::new(shared), fetcher, metrics);
-        views.jobs.handle(summaries::KIND, Arc::<Contents>::downgrade(&views.contents));
+        views.contents.answer_members();
         views
     }
 

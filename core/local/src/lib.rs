@@ -15,6 +15,7 @@ mod content;
 mod error;
 mod fetch;
 pub mod gc;
+pub mod jobs;
 mod keep;
 mod names;
 mod page;

@@ -38,6 +38,7 @@ use self::pushed::PushedFiles;
 use crate::actor::{Actor, Unsaved};
 use crate::cache::{Cache, LargeManifests};
 use crate::error::Error;
+use crate::jobs::Jobs;
 use crate::settings::StorageSettings;
 use crate::statistics::{Statistics, TotalsCollector};
 use crate::storage::index_demand::IndexDemand;
@@ -111,6 +112,7 @@ pub struct LocalStorage {
     /// The open files of layers that were just pushed into a bucket and wait to be indexed.
     pub pushed: Arc<PushedFiles>,
     pub interrupted: Arc<InterruptedDownloads>,
+    pub jobs: Arc<Jobs>,
     /// Knows which tags were copied here without their push time.
     pub guessed_times: OnceLock<Weak<dyn GuessedTimes>>,
     pub expiry_observer: OnceLock<ExpiryObserver>,
@@ -158,6 +160,7 @@ impl LocalStorage {
             index_demand: IndexDemand::default(),
             pushed: PushedFiles::new(&runtime),
             interrupted: InterruptedDownloads::new(&runtime, blobs.clone()),
+            jobs: Jobs::new(runtime.clock.clone()),
             guessed_times: OnceLock::new(),
             expiry_observer: OnceLock::new(),
             current_settings: ArcSwap::from_pointee(settings.clone()),

@@ -24,7 +24,7 @@ use dockless_runtime::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 
 use self::entries::{Entries, restore_times};
-pub(crate) use self::members::{BinMembers, KIND};
+pub(crate) use self::members::BinMembers;
 pub use self::restore::Restored;
 use crate::push::Pusher;
 use crate::retention::RetentionRules;

@@ -23,7 +23,7 @@ use dockless_store::BlobStore;
 
 use crate::decryption::DecryptionCache;
 use crate::delete::Deleter;
-use crate::deleted::{self, Bin, BinMembers};
+use crate::deleted::{Bin, BinMembers};
 use crate::layer_source::LayerSources;
 use crate::layers::Indexer;
 use crate::policy::TrustPolicy;
@@ -32,7 +32,7 @@ use crate::push::{Pusher, Unacknowledged};
 use crate::push_observer::PushObserver;
 use crate::recent_pushes::RecentPushes;
 use crate::replica::Replicas;
-use crate::retention::{self, RetentionRules};
+use crate::retention::RetentionRules;
 use crate::scan_writer::ScanWriter;
 use crate::session::Sessions;
 use crate::settings::Settings;
@@ -116,8 +116,8 @@ impl Registry {
             unacknowledged: Arc::new(Unacknowledged::new(crate::push::UNACKNOWLEDGED_MAX)),
         };
         let registry = Self::wire(Arc::new(shared), upkeep, fetcher, Arc::new(views));
-        registry.jobs().handle(retention::KIND, Arc::<RetentionRules>::downgrade(&registry.retention));
-        registry.jobs().queries().handle(deleted::KIND, Arc::<BinMembers>::downgrade(&registry.bin.members));
+        registry.retention.answer_members();
+        registry.bin.members.answer_members();
         registry
     }
 

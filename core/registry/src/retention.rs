@@ -8,24 +8,21 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dockless_contents::jobs::{JobError, JobHandler, JobRequest};
+use dockless_contents::jobs::RepositoryQuestion;
 use dockless_contents::{Contents, Holders, TaggedImage};
 use dockless_fetch::{Deletion, Fetcher};
 use dockless_local::gc::bin::LocalBin;
 use dockless_local::gc::retention::Pruned;
-use dockless_local::gc::uses::{UsePeers, Uses};
+use dockless_local::gc::uses::Uses;
 use dockless_local::gc::{COLLECTION_JOB, GarbageCollector, USAGE_JOB};
 use dockless_local::{Error, GuessedTimes, Keep, LocalStorage, Retention, StorageSettings};
 use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, async_trait};
+use dockless_runtime::BoxFuture;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-/// The request kind with which one member asks another to prune.
-pub(crate) const KIND: &str = "prune";
-
-/// How long a member waits for a replica holder that prunes on its behalf. The holder continues after this timeout.
-const PRUNED_WITHIN: Duration = Duration::from_secs(600);
+/// Makes a holder prune, and returns the removed manifests and their bytes. The holder continues after the time limit.
+const PRUNE: RepositoryQuestion<PruneUntagged, (Vec<Digest>, u64)> =
+    RepositoryQuestion::new("prune", Duration::from_secs(600));
 
 /// The number of pruned manifests that one request names.
 const PRUNED_PAGE: usize = 1_000;
@@ -114,8 +111,7 @@ impl RetentionRules {
     ) -> Result<(Vec<Digest>, u64), Error> {
         let mut answers = Vec::new();
         for holder in holders {
-            answers
-                .extend(self.holders.ask(holder, (KIND, json!(request)), repository, PRUNED_WITHIN).await?);
+            answers.extend(self.holders.ask(&PRUNE, holder, repository, request).await?);
         }
         if answers.is_empty() {
             // No holder handled the request. `of` lists holders only if this node has no replica to prune itself.
@@ -249,9 +245,15 @@ impl RetentionRules {
         dockless_local::gc::untagged_for(&view, &settings, &*self.fetcher, repository, manifest)
     }
 
-    /// Sets the peers with which this node exchanges uses. Only the first call has an effect.
-    pub fn share_uses_with(&self, peers: &[Arc<dyn UsePeers>]) {
-        self.gc.uses.share_with(peers);
+    /// Starts to prune for other members.
+    pub(crate) fn answer_members(self: &Arc<Self>) {
+        PRUNE.answer(&self.local.jobs, self, |this, asker, request| async move {
+            match this.prune_untagged_here(&asker.repository, &request).await {
+                // Another member has removed the repository's last image.
+                Err(Error::NameUnknown) => Ok((Vec::new(), 0)),
+                pruned => Ok(pruned?),
+            }
+        });
     }
 
     /// When this node last applied the rules to all repositories, in milliseconds since 1970.
@@ -281,17 +283,5 @@ impl RetentionRules {
     /// Marks all images as used now, because a member was removed without passing on the uses that it knew.
     pub fn note_lost_uses(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move { self.gc.uses.note_lost().await })
-    }
-}
-
-#[async_trait]
-impl JobHandler for RetentionRules {
-    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        let prune = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
-        match self.prune_untagged_here(&request.repository, &prune).await {
-            // Another member has removed the repository's last image.
-            Err(Error::NameUnknown) => Ok(json!(<(Vec<Digest>, u64)>::default())),
-            pruned => Ok(json!(pruned.map_err(JobError::failed)?)),
-        }
     }
 }

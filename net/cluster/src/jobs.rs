@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use dockless_registry::jobs::JobError;
+use dockless_registry::jobs::{Message, Unanswered};
 use serde_json::Value;
 
 use crate::member_error::MemberError;
@@ -50,9 +50,9 @@ pub(crate) async fn answer_query(
     let sender = member.others().iter().find(|(_, node)| node.key == key).map(|(id, _)| id.to_string());
     let sender = sender.ok_or(MemberError::NotAllowed("only a member can ask about another one"))?;
     let registry = &member.content.get().ok_or(MemberError::STARTING)?.registry;
-    Ok(match registry.jobs().queries().answer(&sender, kind, body).await {
+    Ok(match registry.jobs().answer(&sender, Message { kind, repository: None, body }).await {
         Ok(answer) => Answer::Query(Some(answer)),
-        Err(JobError::Refused) => Answer::Query(None),
+        Err(Unanswered::Refused) => Answer::Query(None),
         Err(error) => Answer::Refused { why: error.to_string() },
     })
 }

@@ -10,7 +10,7 @@ use dockless_oci::RepositoryName;
 use dockless_peers::calls;
 use dockless_peers::wire::Announcement;
 use dockless_peers::{Peers, Request, Response};
-use dockless_registry::jobs::{JobError, JobRequest, Offers, Rank, Topology, Worker, Workers};
+use dockless_registry::jobs::{Message, Offers, Rank, Topology, Unanswered, Worker, Workers};
 use dockless_transport::Member;
 use futures_util::StreamExt as _;
 use http::StatusCode;
@@ -156,17 +156,10 @@ impl JobOffers {
         let (Some(kind), Some(body)) = (request.get("kind"), calls::AskWorker::read(&request.body)) else {
             return Response::unknown();
         };
-        let jobs = self.peers.registry.jobs();
-        let id = node.to_string();
-        let answer = match repository {
-            Some(repository) => {
-                jobs.answer(&id, JobRequest { kind: kind.to_owned(), repository, body }).await
-            }
-            None => jobs.queries().answer(&id, kind, body).await,
-        };
-        match answer {
+        let message = Message { kind, repository: repository.as_ref(), body };
+        match self.peers.registry.jobs().answer(&node.to_string(), message).await {
             Ok(answer) => calls::AskWorker::respond(&answer),
-            Err(JobError::Refused) => Response::unknown(),
+            Err(Unanswered::Refused) => Response::unknown(),
             Err(error) => Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         }
     }

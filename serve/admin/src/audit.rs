@@ -1,7 +1,5 @@
 //! The latest audit events of all members: everything for administrators, and for owners those of their organisations.
 
-use std::time::Duration;
-
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
@@ -9,7 +7,7 @@ use dockless_common::lists::warn_if_partial;
 use dockless_common::query::{Query, encode_into};
 use dockless_common::telemetry::description::complete;
 use dockless_common::telemetry::kind::{self, Kind};
-use dockless_common::telemetry::recent::{Filter, Found, QUERY, position};
+use dockless_common::telemetry::recent::{Filter, Found, SEARCH, position};
 use dockless_oci::{ErrorCode, RepositoryName};
 use dockless_registry::access::{Action, Pattern};
 use dockless_registry::{Caller, Error};
@@ -17,12 +15,8 @@ use dockless_rest::activity::{AuditEvent, AuditEvents};
 use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use jiff::tz::TimeZone;
-use serde_json::json;
 
 use super::{Node, json, page};
-
-/// How long a member may take to search its events.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The parameters and fields that name another repository than the one of their request.
 const NAMING: [&str; 3] = ["from", "from_repository", "to"];
@@ -66,24 +60,26 @@ pub async fn events(
     let filter = Filter { omits_uploads, ..filter(call, owned, n)? };
     let own = node.audit.ok_or_else(ApiError::no_such_endpoint)?.search(filter.clone()).await;
     let own = own.map_err(|error| ApiError::internal(&format!("cannot read the audit events: {error}")))?;
-    let others = jobs.queries().ask_all((&*node.runtime.clock, ANSWER_WITHIN), (QUERY, &json!(filter))).await;
-    let (mut events, mut missing, mut complete_from) = (Vec::new(), Vec::new(), None);
-    for (member, answer) in [(jobs.workers().own.name, Ok(own))].into_iter().chain(others) {
-        match answer {
-            Ok(Found { events: found, has_more }) => {
-                complete_from = complete_from.max(found.last().filter(|_| has_more).map(position));
-                for mut event in found {
-                    complete(&mut event);
-                    // A copy names the member that it came from.
-                    if event.member.is_empty() {
-                        event.member.clone_from(&member);
-                    }
-                    events.push(event);
-                }
+    let workers = jobs.workers();
+    let others = SEARCH.ask_all(jobs, &workers.others, &filter).await;
+    let mut events = Vec::new();
+    let mut complete_from = None;
+    for (member, Found { events: found, has_more }) in
+        [(workers.own.name, own)].into_iter().chain(others.answered)
+    {
+        complete_from = complete_from.max(found.last().filter(|_| has_more).map(position));
+        for mut event in found {
+            complete(&mut event);
+            // A copy names the member that it came from.
+            if event.member.is_empty() {
+                event.member.clone_from(&member);
             }
-            Err(why) if is_administrator => missing.push(format!("{member}: {why}")),
-            Err(why) => missing.push(format!("a member: {why}")),
+            events.push(event);
         }
+    }
+    let mut missing = Vec::new();
+    for (member, why) in others.unanswered {
+        missing.push(if is_administrator { format!("{member}: {why}") } else { format!("a member: {why}") });
     }
     // Before the last event of a member that has more, the list would have gaps.
     events.retain(|event| Some(position(event)) >= complete_from);

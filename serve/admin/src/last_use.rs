@@ -4,38 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_registry::access::{LastUses, Token, UseTimes, User};
-use dockless_registry::jobs::{JobError, Jobs, QueryHandler};
-use dockless_runtime::{BoxFuture, async_trait};
-use serde_json::{Value, json};
+use dockless_registry::jobs::{Jobs, Question};
+use dockless_runtime::BoxFuture;
 
 use crate::Node;
 
-/// The kind of the queries.
-const KIND: &str = "last-use";
-
-/// How long a member may take. A user waits for the list.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// Asks for the times of the users and tokens in the request. A user waits for the list.
+const LAST_USE: Question<UseTimes, UseTimes> = Question::new("last-use", Duration::from_secs(1));
 
 /// The accounts in one query.
 const KEYS_AT_ONCE: usize = 5_000;
 
-/// Answers the other members for as long as it exists.
-pub struct LastUseQueries(Arc<LastUses>);
-
-impl LastUseQueries {
-    #[must_use]
-    pub fn start(own: Arc<LastUses>, jobs: &Jobs) -> Arc<Self> {
-        let queries = Arc::new(Self(own));
-        jobs.queries().handle(KIND, Arc::<Self>::downgrade(&queries));
-        queries
-    }
-}
-
-#[async_trait]
-impl QueryHandler for LastUseQueries {
-    async fn answer(&self, _member: &str, body: Value) -> Result<Value, JobError> {
-        Ok(json!(self.0.of(&serde_json::from_value(body).map_err(JobError::failed)?)))
-    }
+/// Answers the other members for as long as `own` exists.
+pub fn answer_members(own: &Arc<LastUses>, jobs: &Jobs) {
+    LAST_USE.answer(jobs, own, |own, _, wanted| async move { Ok(own.of(&wanted)) });
 }
 
 /// The times of these users and tokens, at this node and at the members that answer.
@@ -61,11 +43,9 @@ pub fn of<'a>(
         let mut times = UseTimes::default();
         for wanted in parts {
             times.merge(node.access.last_uses().of(&wanted));
-            let queries = node.registry.jobs().queries();
-            for (_, answer) in
-                queries.ask_all((&*node.runtime.clock, ANSWER_WITHIN), (KIND, &json!(wanted))).await
-            {
-                times.merge(answer.unwrap_or_default());
+            let jobs = node.registry.jobs();
+            for (_, answer) in LAST_USE.ask_all(jobs, &jobs.workers().others, &wanted).await.answered {
+                times.merge(answer);
             }
         }
         for (name, user) in users {

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_admin::NodeFacts;
-use dockless_admin::last_use::LastUseQueries;
+use dockless_admin::last_use;
 use dockless_admin::problems::Monitor;
 use dockless_admin::settings::SettingsApi;
 use dockless_common::body::BoxError;
@@ -109,7 +109,6 @@ pub struct Handler {
     pub(crate) access: Arc<Access>,
     /// `access` has only a weak reference, because the sources of the registry have `access`.
     _namespaces: Arc<dyn Namespaces>,
-    _last_use_queries: Arc<LastUseQueries>,
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
     pub(crate) registered: Arc<MetricRegistry>,
@@ -157,9 +156,9 @@ impl Handler {
         let namespaces: Arc<dyn Namespaces> = Arc::new(parts.registry.clone());
         parts.access.connect_namespaces(Arc::downgrade(&namespaces));
         let monitor = Monitor::new(&parts.runtime, &parts.metrics, parts.registry.jobs());
+        last_use::answer_members(&parts.access.last_uses(), parts.registry.jobs());
         Ok(Arc::new(Self {
             _namespaces: namespaces,
-            _last_use_queries: LastUseQueries::start(parts.access.last_uses(), parts.registry.jobs()),
             registry: parts.registry,
             access: parts.access,
             began: parts.runtime.clock.monotonic(),

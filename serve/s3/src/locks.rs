@@ -17,18 +17,17 @@ use std::time::Duration;
 
 use dockless_oci::Digest;
 use dockless_registry::Registry;
-use dockless_registry::jobs::{JobError, QueryHandler, Topology, Unanswered};
+use dockless_registry::jobs::{Question, Topology, Unanswered};
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{BoxFuture, Clock, Runtime, async_trait};
+use dockless_runtime::{BoxFuture, Clock, Runtime};
 use futures_util::future::{Either, select};
 use s3s::{S3Error, S3Result, s3_error};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::store::Place;
 
-/// The kind of the queries.
-const QUERY: &str = "object-lease";
+/// Asks an arbiter for a lease, or releases it. The answer is false if another member has it.
+const LEASE: Question<LeaseRequest, bool> = Question::new("object-lease", RENEW_EVERY);
 
 /// The number of mutexes: concurrent changes of different objects rarely share one.
 const MUTEXES: u64 = 1024;
@@ -83,13 +82,6 @@ impl Arbiter {
     }
 }
 
-#[async_trait]
-impl QueryHandler for Arbiter {
-    async fn answer(&self, member: &str, body: Value) -> Result<Value, JobError> {
-        Ok(self.decide(member, &serde_json::from_value(body).map_err(JobError::failed)?).into())
-    }
-}
-
 pub(crate) struct ObjectLocks {
     registry: Registry,
     runtime: Runtime,
@@ -100,7 +92,9 @@ pub(crate) struct ObjectLocks {
 impl ObjectLocks {
     pub(crate) fn new(registry: Registry, runtime: Runtime) -> Self {
         let arbiter = Arc::new(Arbiter { clock: runtime.clock.clone(), leases: Default::default() });
-        registry.jobs().queries().handle(QUERY, Arc::<Arbiter>::downgrade(&arbiter));
+        LEASE.answer(registry.jobs(), &arbiter, |arbiter, member, request| async move {
+            Ok(arbiter.decide(&member, &request))
+        });
         Self { registry, runtime, mutexes: (0..MUTEXES).map(|_| Default::default()).collect(), arbiter }
     }
 
@@ -154,12 +148,8 @@ impl ObjectLocks {
             if workers.is_own(member) {
                 break;
             }
-            match jobs
-                .queries()
-                .ask((&*self.runtime.clock, RENEW_EVERY), member, (QUERY, json!(request)))
-                .await
-            {
-                Err(Unanswered::Unsupported) => {}
+            match LEASE.ask(jobs, member, request).await {
+                Err(Unanswered::Refused) => {}
                 answer => return answer.ok(),
             }
         }

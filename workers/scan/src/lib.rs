@@ -19,7 +19,7 @@ use dockless_meta::EventFollower;
 use dockless_meta::event::Event;
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName};
 use dockless_registry::access::Pattern;
-use dockless_registry::jobs::{JobHandler, Offer, Topology};
+use dockless_registry::jobs::{Offer, Topology};
 use dockless_registry::scans::{
     ImageScans, NewResult, OfferedScan, REQUEST_TYPE, RESULT_TYPE, ScanState, replacement_key_id,
 };
@@ -27,7 +27,7 @@ use dockless_registry::{Error, InternalRegistry, Manifest, RequestContext};
 use dockless_runtime::{BoxFuture, Lru, ProblemKind, Reporter, Runtime, Worker};
 
 use crate::plan::{Duty, Plan};
-use crate::queue::{Asked, Queue};
+use crate::queue::{Asked, Queue, SCAN};
 
 /// How often new pushes are looked for. It costs microseconds.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -116,8 +116,9 @@ impl Scanner {
             OfferedScan { name, repositories, every }.offer(registry.jobs())
         };
         let (_offers, queue) = (scans.iter().map(offer).collect(), Arc::new(Queue::default()));
-        let handler: Arc<dyn JobHandler> = queue.clone();
-        registry.jobs().handle(queue::KIND, Arc::downgrade(&handler));
+        SCAN.answer(registry.jobs(), &queue, |queue, asker, request| async move {
+            queue.add_asked(asker.repository, request)
+        });
         let reporters = scans.iter().map(|scan| (scan.name.clone(), runtime.reporter())).collect();
         Self { runtime, registry, scans, directory, stored: Lru::default(), queue, reporters, _offers }
     }
@@ -388,8 +389,8 @@ impl Scanner {
 
     /// Asks another member of the swarm for a scan, and again later until there is a result.
     async fn ask(&self, member: &str, repository: &RepositoryName, digest: &Digest, scan: &str) {
-        let request = Asked { digest: digest.clone(), scan: scan.to_owned() }.request(repository);
-        if let Err(error) = self.registry.jobs().request(member, request).await {
+        let request = Asked { digest: digest.clone(), scan: scan.to_owned() };
+        if let Err(error) = SCAN.ask(self.registry.jobs(), member, repository, &request).await {
             tracing::debug!(%repository, %digest, member, %error, "cannot ask a member for a scan; retrying");
         }
         self.queue.wait_for(repository, digest, self.runtime.clock.monotonic());

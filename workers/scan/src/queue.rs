@@ -4,14 +4,13 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::jobs::{JobError, JobHandler, JobRequest};
-use dockless_runtime::async_trait;
+use dockless_registry::jobs::{RepositoryQuestion, Unanswered};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-/// The kind of the requests.
-pub(crate) const KIND: &str = "scan";
+/// Puts a scan into the queue of a member.
+pub(crate) const SCAN: RepositoryQuestion<Asked, ()> =
+    RepositoryQuestion::new("scan", Duration::from_secs(40));
 
 /// The images in each direction. A sweep finds the others later.
 const IMAGES_MAX: usize = 1_000;
@@ -29,12 +28,6 @@ pub(crate) struct Asked {
     pub(crate) scan: String,
 }
 
-impl Asked {
-    pub(crate) fn request(&self, repository: &RepositoryName) -> JobRequest {
-        JobRequest { kind: KIND.to_owned(), repository: repository.clone(), body: json!(self) }
-    }
-}
-
 #[derive(Default)]
 pub(crate) struct Queue {
     /// What other members have asked of this one.
@@ -44,6 +37,19 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
+    /// Answers [`SCAN`].
+    pub(crate) fn add_asked(&self, repository: RepositoryName, request: Asked) -> Result<(), Unanswered> {
+        let wanted = (repository, request);
+        let mut asked = self.asked.lock();
+        if asked.len() >= IMAGES_MAX {
+            return Err(Unanswered::failed("too many images wait for their scans"));
+        }
+        if !asked.contains(&wanted) {
+            asked.push_back(wanted);
+        }
+        Ok(())
+    }
+
     pub(crate) fn take_asked(&self) -> Option<(RepositoryName, Asked)> {
         self.asked.lock().pop_front()
     }
@@ -62,20 +68,5 @@ impl Queue {
     /// Whether a sweep may continue.
     pub(crate) fn has_room(&self) -> bool {
         self.waiting.lock().len() < SWEPT_MAX
-    }
-}
-
-#[async_trait]
-impl JobHandler for Queue {
-    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        let wanted = (request.repository, serde_json::from_value(request.body).map_err(JobError::failed)?);
-        let mut asked = self.asked.lock();
-        if asked.len() >= IMAGES_MAX {
-            return Err(JobError::failed("too many images wait for their scans"));
-        }
-        if !asked.contains(&wanted) {
-            asked.push_back(wanted);
-        }
-        Ok(Value::Null)
     }
 }

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use dockless_meta::Ledger;
 use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_registry::jobs::JobHandler;
 use dockless_registry::{Error, GuessedTimes, InternalRegistry, RemoteEndpoint, Source};
 use dockless_rest::replication::{RuleStatus, RunRule};
 use dockless_runtime::{MetricRegistry, Runtime, ShutdownTrigger, shutdown};
@@ -153,8 +152,7 @@ impl Replication {
     ) -> Arc<Self> {
         let this =
             Arc::new(Self { runtime, registry, ledger, is_serving, is_live, started: Mutex::default() });
-        let handler: Arc<dyn JobHandler> = this.clone();
-        this.registry.jobs().handle(changes::KIND, Arc::downgrade(&handler));
+        changes::answer_members(&this);
         this.registry.retention().set_guessed_times(Arc::<Self>::downgrade(&this));
         metrics.register_collector(Box::new(metrics::RuleCollector(Arc::downgrade(&this))));
         this.runtime.spawn("follow changes for replication", changes::follow(this.clone()));

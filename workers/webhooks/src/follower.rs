@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dockless_meta::{CommandChanges, LedgerError, NodeId, Origin, View, WebhookCursor};
-use dockless_registry::jobs::{JobError, Topology, Worker, Workers};
+use dockless_registry::jobs::{Topology, Unanswered, Worker, Workers};
 use dockless_runtime::{Backoff, ProblemKind, timeout};
 use serde::Deserialize as _;
 
 use crate::notification::Change;
 use crate::webhook::Filter;
-use crate::webhooks::{DeliveryState, Request, Webhooks};
+use crate::webhooks::{DeliveryState, OwnEvent, PROGRESS, SEND, SendChange, Webhooks};
 
 /// The delays after a request that failed.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
@@ -228,13 +228,11 @@ impl Follower {
                 return Ok(false);
             }
             let asked_at = clock.monotonic();
-            let request = Request::Progress { job: self.job.clone(), id: change.id.clone() };
-            let asking = webhooks.jobs.request(&member, request.about(&change.repository));
-            let progress = match timeout(&**clock, TAKE_OVER_AFTER / 3, asking).await {
+            let request = OwnEvent { job: self.job.clone(), id: change.id.clone() };
+            let progress = match PROGRESS.ask(&webhooks.jobs, &member, &change.repository, &request).await {
                 // A member that refuses passes on nothing.
-                Ok(Err(JobError::Refused)) => return Ok(true),
-                Ok(Ok(answer)) => DeliveryState::deserialize(answer).unwrap_or(DeliveryState::Unknown),
-                _ => DeliveryState::Unknown,
+                Err(Unanswered::Refused) => return Ok(true),
+                answer => answer.unwrap_or(DeliveryState::Unknown),
             };
             if progress != DeliveryState::Unknown {
                 self.silent.remove(&origin);
@@ -262,16 +260,16 @@ impl Follower {
             // The next member may reach a receiver that this one does not.
             let ranked = workers.ranked(&self.job, wants);
             let sent = match ranked.get(failures % ranked.len().max(1)).copied() {
-                None => Err(JobError::failed("the members with this webhook are unreachable")),
+                None => Err(Unanswered::failed("the members with this webhook are unreachable")),
                 Some(member) if workers.is_own(member) => webhooks.send(&self.job, change).await,
                 Some(member) => {
-                    let request = Request::Send { job: self.job.clone(), change: Box::new(change.clone()) };
-                    let sent = webhooks.jobs.request(&member.id, request.about(&change.repository)).await;
-                    if matches!(sent, Err(JobError::Refused)) {
+                    let request = SendChange { job: self.job.clone(), change: change.clone() };
+                    let sent = SEND.ask(&webhooks.jobs, &member.id, &change.repository, &request).await;
+                    if matches!(sent, Err(Unanswered::Refused)) {
                         refusing.push(member.id.clone());
                         continue;
                     }
-                    sent.map(drop)
+                    sent
                 }
             };
             let Err(error) = sent else { return Ok(true) };
@@ -410,7 +408,7 @@ mod tests {
         let webhooks = Webhooks::start(
             runtime.clone(),
             joining,
-            Arc::default(),
+            dockless_registry::jobs::Jobs::new(runtime.clock.clone()),
             std::sync::Weak::new(),
             Box::new(|_| false),
             0,

@@ -8,20 +8,24 @@ use std::time::Duration;
 use dockless_meta::event::EVENTS_PAGE_MAX;
 use dockless_meta::{CommandChanges, Ledger, LedgerError, Origin};
 use dockless_oci::RepositoryName;
-use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Jobs, Topology};
+use dockless_registry::jobs::{Jobs, RepositoryQuestion, Topology, Unanswered};
 use dockless_registry::{Author, Authors};
-use dockless_runtime::{Lru, Runtime, Worker, async_trait};
+use dockless_runtime::{Lru, Runtime, Worker};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::deliveries::{Deliveries, Delivery};
 use crate::follower::{Follower, NO_POSITION};
 use crate::notification::{Change, event_id};
 use crate::webhook::{JOB_PREFIX, Receiver, SendError};
 
-/// The kind of the requests.
-const KIND: &str = "webhook";
+/// Makes a member send a change to its receiver, for which it may wait 30 seconds.
+pub(crate) const SEND: RepositoryQuestion<SendChange, ()> =
+    RepositoryQuestion::new("webhook/send", Duration::from_secs(40));
+
+/// Asks whether a member has delivered an event of its own. It is asked several times before another member takes over.
+pub(crate) const PROGRESS: RepositoryQuestion<OwnEvent, DeliveryState> =
+    RepositoryQuestion::new("webhook/progress", Duration::from_secs(5));
 
 /// How often the node looks for new webhooks of other members.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -35,20 +39,16 @@ const ACCEPTED_MAX: usize = 10_000;
 /// Tells whether a repository is a cache of another registry.
 pub type IsMirrored = Box<dyn Fn(&RepositoryName) -> bool + Send + Sync>;
 
-/// A request to another member.
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Request {
-    /// Send this change to the receiver.
-    Send { job: String, change: Box<Change> },
-    /// Tell the [`DeliveryState`] of an event of yours.
-    Progress { job: String, id: String },
+pub(crate) struct SendChange {
+    pub(crate) job: String,
+    pub(crate) change: Change,
 }
 
-impl Request {
-    pub(crate) fn about(&self, repository: &RepositoryName) -> JobRequest {
-        JobRequest { kind: KIND.to_owned(), repository: repository.clone(), body: json!(self) }
-    }
+#[derive(Serialize, Deserialize)]
+pub(crate) struct OwnEvent {
+    pub(crate) job: String,
+    pub(crate) id: String,
 }
 
 /// Whether the member that made a change has delivered it.
@@ -105,15 +105,26 @@ impl Webhooks {
             receivers,
             followed,
         });
-        let handler: Arc<dyn JobHandler> = webhooks.clone();
-        webhooks.jobs.handle(KIND, Arc::downgrade(&handler));
+        SEND.answer(&webhooks.jobs, &webhooks, |this, asker, SendChange { job, change }| async move {
+            if change.repository != asker.repository {
+                return Err(Unanswered::Refused);
+            }
+            // A member without that upstream takes the tags in the cache for pushes.
+            if (this.is_mirrored)(&change.repository) {
+                return Ok(());
+            }
+            this.send(&job, &change).await
+        });
+        PROGRESS.answer(&webhooks.jobs, &webhooks, |this, _, OwnEvent { job, id }| async move {
+            this.progress(&job, &id).map_err(Unanswered::failed)
+        });
         webhooks.runtime.spawn("webhooks of members", webhooks.clone().follow_members());
         webhooks
     }
 
     /// The latest attempt for each URL, at any member.
     pub async fn latest_deliveries(&self, urls: &[&str]) -> Vec<Option<Delivery>> {
-        self.deliveries.latest(&self.jobs, &*self.runtime.clock, urls).await
+        self.deliveries.latest(&self.jobs, urls).await
     }
 
     /// The author of a change in a command. An event goes out without one rather than late.
@@ -175,10 +186,10 @@ impl Webhooks {
     }
 
     /// Sends a change to a receiver of this node, unless that has accepted it before.
-    pub(crate) async fn send(&self, job: &str, change: &Change) -> Result<(), JobError> {
+    pub(crate) async fn send(&self, job: &str, change: &Change) -> Result<(), Unanswered> {
         let receiver = self.receivers(job).into_iter().find(|one| one.filter.wants(change));
         let Some((receiver, followed)) = receiver.zip(self.followed(job)) else {
-            return Err(JobError::failed("the settings of the webhook have changed"));
+            return Err(Unanswered::failed("the settings of the webhook have changed"));
         };
         let accepted = followed.accepted.lock().await;
         if accepted.get(&change.id).is_none() {
@@ -192,7 +203,7 @@ impl Webhooks {
                     let webhook = crate::without_secret(&receiver.settings.url);
                     tracing::warn!(webhook, problem = %error, "a webhook has not confirmed an event; it is not sent again");
                 }
-                sent => sent.map_err(JobError::failed)?,
+                sent => sent.map_err(Unanswered::failed)?,
             }
             accepted.insert(change.id.clone(), ());
         }
@@ -212,22 +223,5 @@ impl Webhooks {
             own.any(|(change, origin)| event_id(command, change, *origin) == id)
         });
         Ok(if is_pending { DeliveryState::Pending } else { DeliveryState::Done })
-    }
-}
-
-#[async_trait]
-impl JobHandler for Webhooks {
-    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        match serde_json::from_value(request.body).map_err(|_| JobError::Refused)? {
-            Request::Send { change, .. } if change.repository != request.repository => Err(JobError::Refused),
-            Request::Send { job, change } => {
-                // A member without that upstream takes the tags in the cache for pushes.
-                if !(self.is_mirrored)(&change.repository) {
-                    self.send(&job, &change).await?;
-                }
-                Ok(Value::Null)
-            }
-            Request::Progress { job, id } => Ok(json!(self.progress(&job, &id).map_err(JobError::failed)?)),
-        }
     }
 }

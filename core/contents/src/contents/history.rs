@@ -13,26 +13,20 @@ use dockless_fetch::{Fetcher, RequestContext};
 use dockless_local::{Error, LocalStorage, NamesError};
 use dockless_meta::Keeper;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, async_trait};
-use futures_util::stream::{self, StreamExt as _};
+use dockless_runtime::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::contents::Contents;
 use crate::contents::lookup::{Lookup, TagUse};
-use crate::jobs::{JobError, JobHandler, JobRequest, Jobs};
+use crate::jobs::{Jobs, RepositoryQuestion};
 
-/// The kind of the requests between the members of a swarm.
-const KIND: &str = "history";
+/// Asks for the earlier images of a tag. A user is waiting.
+const HISTORY: RepositoryQuestion<Tag, Vec<TaggedImage>> =
+    RepositoryQuestion::new("history", Duration::from_secs(3));
 
 /// The maximum number of earlier images of a tag that are listed.
 const IMAGES_MAX: usize = 1_000;
-
-/// The maximum number of members that are asked at once.
-const MEMBERS_AT_ONCE: usize = 64;
-/// How long each member may take to answer. The timeout is short, because a user is waiting.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// An image that a tag names, or has named.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -67,7 +61,9 @@ pub(crate) struct TagHistory {
 impl TagHistory {
     pub(crate) fn new(local: Arc<LocalStorage>, fetcher: Weak<Fetcher>, jobs: &Jobs) -> Arc<Self> {
         let history = Arc::new(Self { local, fetcher });
-        jobs.handle(KIND, Arc::<Self>::downgrade(&history));
+        HISTORY.answer(jobs, &history, |history, asker, tag| async move {
+            Ok(history.answer(&asker.repository, &tag).await?)
+        });
         history
     }
 
@@ -77,22 +73,17 @@ impl TagHistory {
             .map(|target| TaggedImage::new(target.digest, target.since_ms, Some(target.until_ms)))
             .collect())
     }
-}
 
-#[async_trait]
-impl JobHandler for TagHistory {
-    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        let tag: Tag = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
+    async fn answer(&self, repository: &RepositoryName, tag: &Tag) -> Result<Vec<TaggedImage>, Error> {
         // Refresh the tag first: the history gets its entry only when this node learns that the tag has changed
         // elsewhere.
-        let is_here =
-            self.local.view().is_ok_and(|view| matches!(view.tag(&request.repository, &tag), Ok(Some(_))));
+        let is_here = self.local.view().is_ok_and(|view| matches!(view.tag(repository, tag), Ok(Some(_))));
         if let Some(fetcher) = self.fetcher.upgrade()
             && is_here
         {
-            fetcher.names.catch_up(&request.repository, &[Reference::Tag(tag.clone())]).await;
+            fetcher.names.catch_up(repository, &[Reference::Tag(tag.clone())]).await;
         }
-        Ok(json!(self.earlier(&request.repository, &tag).map_err(JobError::failed)?))
+        self.earlier(repository, tag)
     }
 }
 
@@ -199,20 +190,13 @@ impl Contents {
             images.extend(self.history.earlier(repository, tag)?);
             let mut members = self.holders.storage_members();
             members.retain(|member| self.jobs.shares_with(member, repository));
-            let ask = |member: String| async move {
-                let answer = self
-                    .holders
-                    .ask::<Vec<TaggedImage>>(&member, (KIND, json!(tag)), repository, ANSWER_WITHIN)
-                    .await;
-                // A member that refuses does not share the repository, so it has no history of it to tell.
-                (member, answer.ok().map(Option::unwrap_or_default))
-            };
-            let mut answers = stream::iter(members).map(ask).buffer_unordered(MEMBERS_AT_ONCE);
+            let answers = self.holders.ask_all(&HISTORY, &members, repository, tag).await;
             let mut failed = Vec::new();
-            while let Some((member, answer)) = answers.next().await {
+            for (member, answer) in members.into_iter().zip(answers) {
                 match answer {
-                    Some(earlier) => images.extend(earlier),
-                    None => failed.push(member),
+                    // A member that refuses does not share the repository, so it has no history of it to tell.
+                    Ok(earlier) => images.extend(earlier.unwrap_or_default()),
+                    Err(_) => failed.push(member),
                 }
             }
             if !failed.is_empty() {

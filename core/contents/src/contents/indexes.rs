@@ -7,18 +7,14 @@ use std::time::Duration;
 
 use dockless_local::{Error, LocalStorage, NamesError, with_its_indexes};
 use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, async_trait};
-use futures_util::future::join_all;
-use serde_json::{Value, json};
+use dockless_runtime::BoxFuture;
 
 use crate::contents::Contents;
-use crate::jobs::{JobError, JobHandler, JobRequest, Jobs};
+use crate::jobs::{Jobs, RepositoryQuestion};
 
-/// The kind of the requests between the members of a swarm.
-const KIND: &str = "indexes";
-
-/// How long a holder may take to answer. A user is waiting.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// Asks for the indexes that list a manifest. A user is waiting.
+const INDEXES: RepositoryQuestion<Digest, BTreeSet<Digest>> =
+    RepositoryQuestion::new("indexes", Duration::from_secs(3));
 
 /// An index with one of its tags.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +31,9 @@ pub(crate) struct StoredIndexes {
 impl StoredIndexes {
     pub(crate) fn new(local: Arc<LocalStorage>, jobs: &Jobs) -> Arc<Self> {
         let indexes = Arc::new(Self { local });
-        jobs.handle(KIND, Arc::<Self>::downgrade(&indexes));
+        INDEXES.answer(jobs, &indexes, |indexes, asker, manifest| async move {
+            Ok(indexes.listing(&asker.repository, &manifest)?)
+        });
         indexes
     }
 
@@ -44,14 +42,6 @@ impl StoredIndexes {
         let mut indexes = with_its_indexes(&self.local.view()?, repository, manifest)?;
         indexes.remove(manifest);
         Ok(indexes)
-    }
-}
-
-#[async_trait]
-impl JobHandler for StoredIndexes {
-    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        let manifest: Digest = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
-        Ok(json!(self.listing(&request.repository, &manifest).map_err(JobError::failed)?))
     }
 }
 
@@ -72,10 +62,7 @@ impl Contents {
             if holders.is_empty() && !has_replica {
                 holders = self.holders.storage_members();
             }
-            let answers = join_all(holders.iter().map(|holder| {
-                self.holders.ask::<Vec<Digest>>(holder, (KIND, json!(manifest)), repository, ANSWER_WITHIN)
-            }))
-            .await;
+            let answers = self.holders.ask_all(&INDEXES, &holders, repository, manifest).await;
             if !has_replica && !answers.is_empty() && answers.iter().all(Result::is_err) {
                 return Err(NamesError::ListersUnreachable.into());
             }

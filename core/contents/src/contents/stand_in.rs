@@ -8,6 +8,7 @@
 //! Members are the nodes of a swarm, each of which stores only a part of the registry. The *holders* of a repository
 //! are the members that have a replica of it. `fetcher.names` tracks the pushes to other members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_local::{AwaitedImage, Error};
@@ -15,18 +16,18 @@ use dockless_meta::{ImageParts, LedgerError, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::Contents;
-use super::summaries::{KIND, Question};
+use crate::jobs::RepositoryQuestion;
 
 /// The number of earlier images of a tag that are tried.
 const EARLIER_MAX: usize = 8;
 
-/// How long a pull waits for a replica holder.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// Asks which image of a tag a holder has completely: the newest image, whose digest is given, or an earlier image that
+/// could be served in its place. A pull is waiting.
+const CANDIDATE: RepositoryQuestion<(Tag, Digest), Candidate> =
+    RepositoryQuestion::new("summaries/stand_in", Duration::from_secs(2));
 
 /// The newest image of a tag is only on a member that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +49,7 @@ pub struct Superseded {
 /// One member's answer to the question: which is the most recent image of this tag that you have completely?
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Candidate {
+enum Candidate {
     /// The image that the tag points to now.
     Newest,
     /// An earlier image, with the time at which the tag moved away from it, in milliseconds since 1970.
@@ -92,10 +93,8 @@ impl Contents {
             return Ok(None);
         }
         let holders = self.holders.others(repository).await;
-        let question = json!(Question::StandIn(tag.clone(), newest.clone()));
-        let ask = |holder| self.holders.ask(holder, (KIND, question.clone()), repository, ANSWER_WITHIN);
-        let answers: Vec<Result<Option<Candidate>, Error>> =
-            join_all(holders.iter().map(String::as_str).map(ask)).await;
+        let answers =
+            self.holders.ask_all(&CANDIDATE, &holders, repository, &(tag.clone(), newest.clone())).await;
         let mut latest = None;
         for candidate in answers.into_iter().flatten().chain([Some(local_candidate)]) {
             match candidate {
@@ -108,13 +107,14 @@ impl Contents {
         Ok(latest.map(|(_, image)| image))
     }
 
+    pub(super) fn answer_candidates(self: &Arc<Self>) {
+        CANDIDATE.answer(&self.jobs, self, |this, asker, (tag, newest)| async move {
+            Ok(this.candidate(&asker.repository, &tag, &newest)?)
+        });
+    }
+
     /// The most recent image of a tag that this node has completely.
-    pub(super) fn candidate(
-        &self,
-        repository: &RepositoryName,
-        tag: &Tag,
-        newest: &Digest,
-    ) -> Result<Candidate, Error> {
+    fn candidate(&self, repository: &RepositoryName, tag: &Tag, newest: &Digest) -> Result<Candidate, Error> {
         let view = self.local.view()?;
         // If the repository's blobs are spread over the members, a replica lacks some on purpose. Then a missing blob
         // does not show that the image is out of reach.

@@ -4,28 +4,28 @@
 //! *holders*: the members that have a replica. This file also answers those requests.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_fetch::RequestContext;
 use dockless_local::{Checked, Error, Freshness};
-use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_runtime::{BoxFuture, async_trait};
-use futures_util::future::join_all;
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::BoxFuture;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::Contents;
 use super::repository::image_size;
-use crate::jobs::{JobError, JobHandler, JobRequest};
+use crate::jobs::{RepositoryQuestion, Unanswered};
 use crate::scans::{Counts, ScanState};
-
-/// The kind of the requests between members.
-pub(crate) const KIND: &str = "summaries";
 
 /// The maximum number of images in one request.
 const IMAGES_AT_ONCE: usize = 200;
 /// How long a holder may take to answer. The timeout is short, because a user is waiting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+const SIZE: RepositoryQuestion<(), RepositorySize> = RepositoryQuestion::new("summaries/size", ANSWER_WITHIN);
+const IMAGES: RepositoryQuestion<Vec<Digest>, BTreeMap<Digest, ImageSummary>> =
+    RepositoryQuestion::new("summaries/images", ANSWER_WITHIN);
 
 /// The details that are shown for an image in a list of tags.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -47,22 +47,24 @@ pub struct RepositorySize {
     pub bytes: u64,
 }
 
-/// A request from one member to another.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Question {
-    /// Asks for the size of the repository.
-    Size,
-    /// Asks for the summaries of these images.
-    Images(Vec<Digest>),
-    /// Asks for the tags and digests that match this search text.
-    Search(String),
-    /// Asks which image of this tag the member has completely: the newest image, whose digest is given, or an earlier
-    /// image that could be served in its place.
-    StandIn(Tag, Digest),
-}
-
 impl Contents {
+    /// Starts to answer the questions of other members.
+    pub(crate) fn answer_members(self: &Arc<Self>) {
+        SIZE.answer(
+            &self.jobs,
+            self,
+            |this, asker, ()| async move { Ok(this.size_here(&asker.repository)?) },
+        );
+        IMAGES.answer(&self.jobs, self, |this, asker, images| async move {
+            if images.len() > IMAGES_AT_ONCE {
+                return Err(Unanswered::Refused);
+            }
+            Ok(this.summaries_here(&asker.repository, images).await?)
+        });
+        self.answer_searches();
+        self.answer_candidates();
+    }
+
     /// Whether other members of a swarm may store repositories of which this node has no replica.
     #[must_use]
     pub fn is_distributed(&self) -> bool {
@@ -81,10 +83,7 @@ impl Contents {
     ) -> BoxFuture<'a, Result<Checked<RepositorySize>, Error>> {
         Box::pin(async move {
             let holders = self.holders.of(repository).await;
-            let ask =
-                |holder| self.holders.ask(holder, (KIND, json!(Question::Size)), repository, ANSWER_WITHIN);
-            let answers: Vec<Result<Option<RepositorySize>, Error>> =
-                join_all(holders.iter().map(String::as_str).map(ask)).await;
+            let answers = self.holders.ask_all(&SIZE, &holders, repository, &()).await;
             // One holder that answers is enough.
             let completeness = match answers.first() {
                 Some(Err(error)) if answers.iter().all(Result::is_err) => Err(error.clone()),
@@ -114,10 +113,8 @@ impl Contents {
                 let wanted: Vec<_> =
                     images.iter().filter(|image| !known.contains_key(*image)).cloned().collect();
                 for part in wanted.chunks(IMAGES_AT_ONCE) {
-                    let question = (KIND, json!(Question::Images(part.to_vec())));
-                    let answer =
-                        self.holders.ask::<BTreeMap<_, _>>(&holder, question, repository, ANSWER_WITHIN);
-                    let Ok(Some(answer)) = answer.await else { break };
+                    let answer = self.holders.ask(&IMAGES, &holder, repository, &part.to_vec()).await;
+                    let Ok(Some(answer)) = answer else { break };
                     known.extend(answer);
                 }
             }
@@ -162,30 +159,5 @@ impl Contents {
             );
         }
         Ok(summaries)
-    }
-}
-
-#[async_trait]
-impl JobHandler for Contents {
-    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        // The asking member is unknown, so pass an empty id. Only a search uses the id.
-        self.handle_for("", request).await
-    }
-
-    async fn handle_for(&self, member: &str, request: JobRequest) -> Result<Value, JobError> {
-        let answer = match serde_json::from_value(request.body) {
-            Ok(Question::Search(text)) => {
-                self.search_for(member.to_owned(), text).await.map(|found| json!(found))
-            }
-            Ok(Question::StandIn(tag, newest)) => {
-                self.candidate(&request.repository, &tag, &newest).map(|candidate| json!(candidate))
-            }
-            Ok(Question::Size) => self.size_here(&request.repository).map(|size| json!(size)),
-            Ok(Question::Images(images)) if images.len() <= IMAGES_AT_ONCE => {
-                self.summaries_here(&request.repository, images).await.map(|summaries| json!(summaries))
-            }
-            _ => return Err(JobError::Refused),
-        };
-        answer.map_err(JobError::failed)
     }
 }

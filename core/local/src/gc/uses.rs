@@ -9,16 +9,15 @@
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_meta::command::PULLS_MAX;
 use dockless_meta::{Command, Keeper, is_object_tag};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_runtime::{Lru, async_trait, timeout};
+use dockless_runtime::{Lru, timeout};
 use futures_util::future::join;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use super::pulled::RecentPulls;
 use super::use_log::UseLog;
@@ -27,6 +26,7 @@ use crate::page::scan;
 use crate::storage::LocalStorage;
 
 pub use super::use_log::mark_uses_unknown;
+pub use crate::jobs::{Uses, UsesUnavailable};
 
 /// How long a pull waits until its use is recorded and announced. A stalled disk or member must not stop pulls.
 const RECORDED_WITHIN: Duration = Duration::from_secs(1);
@@ -40,57 +40,6 @@ const LATEST_MAX: usize = 10_000;
 /// A member whose clock seems to be behind by more than this has a wrong clock, not a slow connection.
 const CLOCK_BEHIND_MAX_MS: u64 = 60_000;
 
-/// What a member knows about the uses in one repository. Times are milliseconds since 1970.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Uses {
-    /// The clock of the member.
-    pub now_ms: u64,
-    /// Uses until this time may be missing, so that every manifest counts as used then; 0 if none are missing.
-    pub unknown_until_ms: u64,
-    /// Manifests with their last use.
-    pub manifests: Vec<(Digest, u64)>,
-}
-
-/// The other members of a swarm or a cluster.
-#[async_trait]
-pub trait UsePeers: Send + Sync {
-    /// Tells other members about uses, as far as they can be reached.
-    async fn announce(&self, repository: &RepositoryName, uses: &Uses);
-
-    /// Asks every member for its uses, and merges the responses into this node's use log.
-    ///
-    /// Members in `failed` are not asked. Members that fail now are added to it, so that a garbage collection waits for
-    /// each of them only once.
-    ///
-    /// # Errors
-    /// A member is unreachable.
-    async fn gather(
-        &self,
-        repository: &RepositoryName,
-        failed: &mut HashSet<String>,
-    ) -> Result<(), UsesUnavailable>;
-}
-
-/// A member has not reported its uses.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the member {member} is unreachable")]
-pub struct UsesUnavailable {
-    /// Its name.
-    pub member: String,
-    /// The time until which all members have reported their uses; 0 if a member has never reported.
-    pub known_until_ms: u64,
-    /// Whether all members that have not reported are only caches. A cache hands pushed content over to other members.
-    pub are_caches: bool,
-}
-
-impl UsesUnavailable {
-    /// The error for a member that has never reported, as far as this node knows.
-    #[must_use]
-    pub fn never_reported(member: String) -> Self {
-        Self { member, known_until_ms: 0, are_caches: false }
-    }
-}
-
 /// Records the uses of manifests, and exchanges them with the other members.
 pub struct UseTracker {
     local: Arc<LocalStorage>,
@@ -99,8 +48,6 @@ pub struct UseTracker {
     recent_pulls: RecentPulls,
     /// The exact times of the latest uses, which decide the order of evictions. The times in the log are coarser.
     pub(super) latest: Lru<Digest, u64>,
-    /// The swarm and the cluster. Weak, because they own the registry.
-    peers: OnceLock<Vec<Weak<dyn UsePeers>>>,
     /// Why the latest collection kept content that may have expired.
     paused: Mutex<Option<String>>,
 }
@@ -126,8 +73,8 @@ impl Inquiry {
             return gathered.clone();
         }
         let mut gathered = Ok(());
-        for peers in uses.peers() {
-            gathered = gathered.and(peers.gather(repository, &mut self.failed).await);
+        for members in uses.local.jobs.groups() {
+            gathered = gathered.and(members.gather_uses(repository, &mut self.failed).await);
         }
         if let Err(error) = &gathered {
             self.problem.get_or_insert_with(|| {
@@ -163,23 +110,7 @@ impl UseTracker {
     pub(super) fn new(local: Arc<LocalStorage>) -> Self {
         let log = UseLog::new(&local.settings);
         let recent_pulls = RecentPulls::default();
-        Self {
-            local,
-            log,
-            recent_pulls,
-            latest: Lru::new(LATEST_MAX),
-            peers: OnceLock::new(),
-            paused: Mutex::default(),
-        }
-    }
-
-    fn peers(&self) -> Vec<Arc<dyn UsePeers>> {
-        self.peers.get().into_iter().flatten().filter_map(Weak::upgrade).collect()
-    }
-
-    /// Connects the swarm and the cluster. A second call has no effect.
-    pub fn share_with(&self, peers: &[Arc<dyn UsePeers>]) {
-        self.peers.get_or_init(|| peers.iter().map(Arc::downgrade).collect());
+        Self { local, log, recent_pulls, latest: Lru::new(LATEST_MAX), paused: Mutex::default() }
     }
 
     /// Why retention by use is paused, if it is.
@@ -241,8 +172,8 @@ impl UseTracker {
         let repository = repository.clone();
         let recording = self.local.detached("record a use", async move {
             let announcing = async {
-                for peers in this.peers() {
-                    peers.announce(&repository, &uses).await;
+                for members in this.local.jobs.groups() {
+                    members.announce_uses(&repository, &uses).await;
                 }
             };
             let (written, ()) = join(this.synchronize(), announcing).await;

@@ -8,20 +8,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_contents::jobs::{JobError, Jobs, QueryHandler, Rank, Topology, Unanswered, Worker};
+use dockless_contents::jobs::{Jobs, Payload, Question, Rank, Topology, Unanswered, Worker};
 use dockless_fetch::Fetcher;
 use dockless_local::gc::bin::{LocalBin, PurgedHere};
 use dockless_local::{Error, LocalStorage, Manifest};
 use dockless_meta::{BinContent, BinEntry, BinScope};
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::{async_trait, timeout};
+use dockless_runtime::timeout;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-
-/// The name that identifies recycle bin queries among all queries between members.
-pub(crate) const KIND: &str = "bin";
 
 /// The number of entries in one response: about 1 MB.
 const PAGE: usize = 3_000;
@@ -36,22 +31,39 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// The timeout for all caches together, which is short because a laptop may have been closed a moment ago.
 const CACHES_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
+const LIST: Question<List, Page> = Question::new("bin/list", ANSWER_WITHIN);
+/// Asks for the media type and the text of a manifest, if the repository or its bin has it.
+const MANIFEST: Question<ReadManifest, Option<(String, String)>> =
+    Question::new("bin/manifest", ANSWER_WITHIN);
+const RELINK: Question<Relink, Vec<Digest>> = Question::new("bin/relink", ANSWER_WITHIN);
+const PURGE: Question<Purge, PurgedHere> = Question::new("bin/purge", ANSWER_WITHIN);
+
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Question {
-    /// Answered with a [`Page`].
-    List { scope: BinScope, after: Option<String> },
-    /// Answered with the media type and the text of a manifest, if the repository or its bin has it.
-    Manifest { repository: RepositoryName, digest: Digest },
-    /// See [`LocalBin::relink`].
-    Relink { repository: RepositoryName, blobs: Vec<Digest> },
-    /// See [`LocalBin::purge`].
-    Purge {
-        repository: RepositoryName,
-        images: Option<BTreeSet<Digest>>,
-        parts: BTreeSet<Digest>,
-        deleted_ms: u64,
-    },
+struct List {
+    scope: BinScope,
+    after: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadManifest {
+    repository: RepositoryName,
+    digest: Digest,
+}
+
+/// See [`LocalBin::relink`].
+#[derive(Serialize, Deserialize)]
+struct Relink {
+    repository: RepositoryName,
+    blobs: Vec<Digest>,
+}
+
+/// See [`LocalBin::purge`].
+#[derive(Serialize, Deserialize)]
+struct Purge {
+    repository: RepositoryName,
+    images: Option<BTreeSet<Digest>>,
+    parts: BTreeSet<Digest>,
+    deleted_ms: u64,
 }
 
 /// One page of a bin's entries. Entries for blobs are left out.
@@ -73,9 +85,7 @@ pub(crate) struct BinMembers {
 
 impl BinMembers {
     pub(super) async fn entries(&self, scope: &BinScope) -> Result<(Vec<BinEntry>, Vec<String>), Error> {
-        if let Some(cluster) = self.local.membership() {
-            cluster.catch_up().await?;
-        }
+        self.catch_up().await?;
         let members = self.others_with_own_ledger(scope);
         let mut all = Vec::new();
         let mut missing = Vec::new();
@@ -106,8 +116,8 @@ impl BinMembers {
         }
         let mut caches = self.others(repository);
         caches.retain(|member| member.rank == Rank::Cache && member.is_reachable);
-        let question = Question::List { scope: BinScope::Repository(repository.clone()), after: None };
-        let asking = self.ask_all::<Page>(&caches, &question);
+        let request = List { scope: BinScope::Repository(repository.clone()), after: None };
+        let asking = self.ask_all(&LIST, &caches, &request);
         let answers = timeout(&*self.local.runtime.clock, CACHES_ANSWER_WITHIN, asking).await;
         let pages = answers.map(|(pages, _)| pages).unwrap_or_default();
         let entries = pages.into_iter().flat_map(|page| page.entries);
@@ -125,11 +135,12 @@ impl BinMembers {
         loop {
             let page = match member {
                 None => self.page(scope, after.as_deref())?,
-                Some(member) => match self.ask(member, &Question::List { scope: scope.clone(), after }).await
-                {
-                    Ok(page) => page,
-                    Err(why) => return Ok(Err(why)),
-                },
+                Some(member) => {
+                    match LIST.ask(&self.jobs, member, &List { scope: scope.clone(), after }).await {
+                        Ok(page) => page,
+                        Err(why) => return Ok(Err(format!("{}: {why}", member.name))),
+                    }
+                }
             };
             all.extend(page.entries);
             if all.len() > ENTRIES_MAX {
@@ -157,8 +168,8 @@ impl BinMembers {
             return Ok((Some(manifest), Vec::new()));
         }
         let members = self.others_with_own_ledger(&BinScope::Repository(repository.clone()));
-        let question = Question::Manifest { repository: repository.clone(), digest: digest.clone() };
-        let (answers, missing) = self.ask_all::<Option<(String, String)>>(&members, &question).await;
+        let request = ReadManifest { repository: repository.clone(), digest: digest.clone() };
+        let (answers, missing) = self.ask_all(&MANIFEST, &members, &request).await;
         Ok((answers.into_iter().flatten().find_map(verified), missing))
     }
 
@@ -176,8 +187,8 @@ impl BinMembers {
         }
         let mut members = self.others(repository);
         members.retain(|member| member.rank != Rank::Cache);
-        let question = Question::Relink { repository: repository.clone(), blobs: blobs.to_vec() };
-        let (answers, missing) = self.ask_all::<Vec<Digest>>(&members, &question).await;
+        let request = Relink { repository: repository.clone(), blobs: blobs.to_vec() };
+        let (answers, missing) = self.ask_all(&RELINK, &members, &request).await;
         linked.extend(answers.into_iter().flatten());
         Ok((linked, missing))
     }
@@ -192,13 +203,13 @@ impl BinMembers {
         deleted_ms: u64,
     ) -> Result<(Vec<PurgedHere>, Vec<String>), Error> {
         let purged_here = self.local_bin.purge(repository, images, parts, deleted_ms).await?;
-        let question = Question::Purge {
+        let request = Purge {
             repository: repository.clone(),
             images: images.cloned(),
             parts: parts.clone(),
             deleted_ms,
         };
-        let (mut answers, missing) = self.ask_all(&self.others(repository), &question).await;
+        let (mut answers, missing) = self.ask_all(&PURGE, &self.others(repository), &request).await;
         answers.push(purged_here);
         Ok((answers, missing))
     }
@@ -225,27 +236,15 @@ impl BinMembers {
         members
     }
 
-    async fn ask<T: DeserializeOwned>(&self, member: &Worker, question: &Question) -> Result<T, String> {
-        let within = (&*self.local.runtime.clock, ANSWER_WITHIN);
-        let answer = self.jobs.queries().ask(within, member, (KIND, json!(question))).await;
-        answer.map_err(|why: Unanswered| format!("{}: {why}", member.name))
-    }
-
-    async fn ask_all<T: DeserializeOwned + Send>(
+    async fn ask_all<Q: Payload, A: Payload>(
         &self,
+        question: &Question<Q, A>,
         members: &[Worker],
-        question: &Question,
-    ) -> (Vec<T>, Vec<String>) {
-        let asking = Vec::from_iter(members.iter().map(|member| self.ask(member, question).boxed()));
-        let mut answers = Vec::new();
-        let mut missing = Vec::new();
-        for answer in stream::iter(asking).buffered(MEMBERS_AT_ONCE).collect::<Vec<_>>().await {
-            match answer {
-                Ok(answer) => answers.push(answer),
-                Err(why) => missing.push(why),
-            }
-        }
-        (answers, missing)
+        request: &Q,
+    ) -> (Vec<A>, Vec<String>) {
+        let answers = question.ask_all(&self.jobs, members, request).await;
+        let missing = answers.unanswered.iter().map(|(name, why)| format!("{name}: {why}")).collect();
+        (answers.answered.into_iter().map(|(_, answer)| answer).collect(), missing)
     }
 
     fn page(&self, scope: &BinScope, after: Option<&str>) -> Result<Page, Error> {
@@ -267,46 +266,50 @@ impl BinMembers {
         })
     }
 
-    async fn respond(&self, member: &str, question: Question) -> Result<Value, Error> {
+    /// Starts to answer the questions of other members.
+    pub(crate) fn answer_members(self: &Arc<Self>) {
+        LIST.answer(&self.jobs, self, |this, member, List { scope, after }| async move {
+            this.catch_up().await?;
+            let mut page = this.page(&scope, after.as_deref())?;
+            page.entries.retain(|entry| this.jobs.shares_with(&member, &entry.repository));
+            Ok(page)
+        });
+        MANIFEST.answer(&self.jobs, self, |this, member, ReadManifest { repository, digest }| async move {
+            this.admit(&member, &repository).await?;
+            Ok(this.own_manifest(&repository, &digest)?)
+        });
+        RELINK.answer(&self.jobs, self, |this, member, Relink { repository, blobs }| async move {
+            this.admit(&member, &repository).await?;
+            Ok(this.local_bin.relink(&repository, &blobs).await?)
+        });
+        PURGE.answer(&self.jobs, self, |this, member, request| async move {
+            this.admit(&member, &request.repository).await?;
+            Ok(this.purge_for_member(request).await?)
+        });
+    }
+
+    async fn purge_for_member(&self, request: Purge) -> Result<PurgedHere, Error> {
+        let Purge { repository, images, parts, deleted_ms } = request;
+        // Fetch the latest changes first. If this node has only pulled the image, it may not know of the deletion yet.
+        if self.local.view()?.repository_exists(&repository)? {
+            self.fetcher.names.refresh_list(&repository).await?;
+        }
+        self.local_bin.purge(&repository, images.as_ref(), &parts, deleted_ms).await
+    }
+
+    /// Refuses a member that does not share the repository, and catches up for any other.
+    async fn admit(&self, member: &str, repository: &RepositoryName) -> Result<(), Unanswered> {
+        if !self.jobs.shares_with(member, repository) {
+            return Err(Unanswered::Refused);
+        }
+        Ok(self.catch_up().await?)
+    }
+
+    async fn catch_up(&self) -> Result<(), Error> {
         if let Some(cluster) = self.local.membership() {
             cluster.catch_up().await?;
         }
-        Ok(match question {
-            Question::List { scope, after } => {
-                let mut page = self.page(&scope, after.as_deref())?;
-                page.entries.retain(|entry| self.jobs.shares_with(member, &entry.repository));
-                json!(page)
-            }
-            Question::Manifest { repository, digest } => json!(self.own_manifest(&repository, &digest)?),
-            Question::Relink { repository, blobs } => {
-                json!(self.local_bin.relink(&repository, &blobs).await?)
-            }
-            Question::Purge { repository, images, parts, deleted_ms } => {
-                // Fetch the latest changes first. If this node has only pulled the image, it may not know of the
-                // deletion yet.
-                if self.local.view()?.repository_exists(&repository)? {
-                    self.fetcher.names.refresh_list(&repository).await?;
-                }
-                json!(self.local_bin.purge(&repository, images.as_ref(), &parts, deleted_ms).await?)
-            }
-        })
-    }
-}
-
-#[async_trait]
-impl QueryHandler for BinMembers {
-    async fn answer(&self, member: &str, body: Value) -> Result<Value, JobError> {
-        let question = serde_json::from_value(body).map_err(|_| JobError::Refused)?;
-        match &question {
-            Question::Manifest { repository, .. }
-            | Question::Relink { repository, .. }
-            | Question::Purge { repository, .. }
-                if !self.jobs.shares_with(member, repository) =>
-            {
-                Err(JobError::Refused)
-            }
-            _ => Box::pin(self.respond(member, question)).await.map_err(JobError::failed),
-        }
+        Ok(())
     }
 }
 

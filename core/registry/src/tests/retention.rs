@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dockless_local::gc::Wait;
 use dockless_local::gc::use_log::mark_uses_unknown;
-use dockless_local::gc::uses::{UsePeers, Uses, UsesUnavailable};
+use dockless_local::jobs::{Members, Message, Unanswered, Uses, UsesUnavailable, Workers};
 use dockless_local::{Error, ImmutableTags, Keep, Retention, StorageSettings};
 use dockless_meta::{Member, NameChange, NodeId, Stamp};
 use dockless_oci::{Digest, Reference, RepositoryName};
@@ -100,12 +100,20 @@ struct Unreachable {
 }
 
 #[async_trait]
-impl UsePeers for Unreachable {
-    async fn announce(&self, _: &RepositoryName, _: &Uses) {
+impl Members for Unreachable {
+    fn workers(&self) -> Option<Workers> {
+        None
+    }
+
+    async fn ask(&self, _: &str, _: Message<'_>) -> Result<serde_json::Value, Unanswered> {
+        Err(Unanswered::Silent)
+    }
+
+    async fn announce_uses(&self, _: &RepositoryName, _: &Uses) {
         std::future::pending::<()>().await;
     }
 
-    async fn gather(
+    async fn gather_uses(
         &self,
         _: &RepositoryName,
         _: &mut std::collections::HashSet<String>,
@@ -126,7 +134,7 @@ fn an_unreachable_member_pauses_expiry_but_not_pulls_or_deletes() {
         ..Default::default()
     }));
     let member = Arc::new(Unreachable::default());
-    machine.registry.retention().share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    machine.registry.jobs().connect(&[member.clone() as Arc<dyn Members>]);
     let [untagged, deleted] = ["1", "2"].map(|text| machine.put("a", "v", &image_of(text)).unwrap().digest);
     machine.run(machine.registry.deleter().delete_tag(&name("a"), &tag("v"))).unwrap();
     head(&machine, untagged.as_str());
@@ -146,7 +154,7 @@ fn only_what_had_expired_at_the_last_report_of_an_absent_member_is_removed() {
         ..Default::default()
     }));
     let member = Arc::new(Unreachable::default());
-    machine.registry.retention().share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    machine.registry.jobs().connect(&[member.clone() as Arc<dyn Members>]);
     let put = |text| machine.put("a", "v", &image_of(text)).unwrap().digest;
     let early = put("1");
     let late = put("2");
@@ -187,7 +195,7 @@ fn untagged_manifests_are_not_pruned_while_a_member_of_the_swarm_is_away() {
         .run(machine.registry.set_member(Some(Member { node: NodeId([2; 32]), accounts: false })))
         .unwrap();
     let member = Arc::new(Unreachable::default());
-    machine.registry.retention().share_uses_with(&[member.clone() as Arc<dyn UsePeers>]);
+    machine.registry.jobs().connect(&[member.clone() as Arc<dyn Members>]);
     let [untagged, _] = ["1", "2"].map(|text| machine.put("a", "v", &image_of(text)).unwrap().digest);
     machine.simulation.run_for(DAY / 2);
     let repository = name("a");

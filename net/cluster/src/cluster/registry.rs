@@ -8,11 +8,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_meta::LedgerError;
+use dockless_meta::{Command, Ledger as _, LedgerError};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::Membership;
-use dockless_registry::jobs::{JobError, JobPeers, Rank, Topology, Worker, Workers};
+use dockless_registry::jobs::{
+    Members, Message, Rank, Topology, Unanswered, Uses, UsesUnavailable, Worker, Workers,
+};
 use dockless_runtime::{BoxFuture, async_trait};
+use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use super::Cluster;
@@ -23,16 +26,17 @@ use crate::profile::Policy;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 #[async_trait]
-impl JobPeers for Cluster {
-    async fn query(&self, id: &str, kind: &str, body: Value) -> Result<Value, JobError> {
-        let member = self.member().ok_or_else(|| JobError::failed("this node is in no cluster"))?;
-        let id = id.parse().map_err(JobError::failed)?;
+impl Members for Cluster {
+    async fn ask(&self, id: &str, message: Message<'_>) -> Result<Value, Unanswered> {
+        let Message { kind, repository: None, body } = message else { return Err(Unanswered::Refused) };
+        let member = self.member().ok_or(Unanswered::Silent)?;
+        let id = id.parse().map_err(Unanswered::failed)?;
         let request = Request::Query { kind: kind.to_owned(), body };
-        let node = member.others().get(&id).cloned().ok_or(JobError::Refused)?;
+        let node = member.others().get(&id).cloned().ok_or(Unanswered::Refused)?;
         match member.peers.ask(&node, &request, &[], ANSWER_MAX).await {
-            Ok(Answer::Query(answer)) => answer.ok_or(JobError::Refused),
-            Ok(Answer::Unsupported) => Err(JobError::Refused),
-            _ => Err(JobError::failed("the member has not answered")),
+            Ok(Answer::Query(answer)) => answer.ok_or(Unanswered::Refused),
+            Ok(Answer::Unsupported) => Err(Unanswered::Refused),
+            _ => Err(Unanswered::Silent),
         }
     }
 
@@ -67,6 +71,39 @@ impl JobPeers for Cluster {
             others: others.into_values().collect(),
             is_settled: member.leads() || (is_follower && knows_all_offers),
         })
+    }
+
+    async fn announce_uses(&self, repository: &RepositoryName, uses: &Uses) {
+        if !self.is_joined() {
+            return;
+        }
+        let manifests =
+            uses.manifests.iter().map(|(digest, _)| (repository.clone(), digest.clone())).collect();
+        if let Err(error) = self.ledger().submit(Command::NotePulls { manifests }).await {
+            tracing::debug!(%repository, %error, "cannot record a pull in the cluster; only this member knows of it");
+        }
+    }
+
+    async fn gather_uses(
+        &self,
+        repository: &RepositoryName,
+        failed: &mut HashSet<String>,
+    ) -> Result<(), UsesUnavailable> {
+        let Some(member) = self.member() else { return Ok(()) };
+        // `failed` names the members that did not answer an earlier call. Fail at once instead of waiting for them
+        // again.
+        if let Some(label) = failed.iter().next() {
+            return Err(UsesUnavailable::never_reported(label.clone()));
+        }
+        let mut nodes = member.members().nodes;
+        nodes.remove(&member.id);
+        let asking: Vec<_> =
+            nodes.iter().map(|(id, node)| member.protection.gather_uses(*id, node, repository)).collect();
+        if let Err(error) = try_join_all(asking).await {
+            failed.insert(error.member.clone());
+            return Err(error);
+        }
+        Ok(())
     }
 }
 

@@ -1,18 +1,22 @@
-//! Implements [`JobPeers`] for the swarm, so that the registry can list the members' workers and send jobs to them.
+//! Implements [`Members`] for the swarm, so that the registry can list the members' workers and ask them questions.
 //!
 //! A worker is a node that runs background jobs, such as sending webhooks or copying images to other registries.
 
+use std::collections::HashSet;
+
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
-use dockless_peers::calls::{self, Outgoing};
-use dockless_registry::jobs::{JobError, JobPeers, JobRequest, Rank, Topology, Worker, Workers};
+use dockless_peers::calls;
+use dockless_registry::jobs::{
+    Members, Message, Rank, Topology, Unanswered, Uses, UsesUnavailable, Worker, Workers,
+};
 use dockless_runtime::async_trait;
 use serde_json::Value;
 
 use super::Swarm;
 
 #[async_trait]
-impl JobPeers for Swarm {
+impl Members for Swarm {
     fn workers(&self) -> Option<Workers> {
         let Some(running) = self.connection.running() else {
             // While the node reconnects, report an unsettled swarm, so that the node does not take over all jobs.
@@ -39,23 +43,30 @@ impl JobPeers for Swarm {
         member.parse().is_ok_and(|node| self.may_read(&node, repository))
     }
 
-    async fn request(&self, member: &str, request: JobRequest) -> Result<Value, JobError> {
-        let JobRequest { kind, repository, body } = request;
-        self.send_job(member, calls::AskWorker::request(&kind, &repository, &body)).await
-    }
-
-    async fn query(&self, member: &str, kind: &str, body: Value) -> Result<Value, JobError> {
-        self.send_job(member, calls::QueryWorker::request(kind, &body)).await
-    }
-}
-
-impl Swarm {
-    async fn send_job(&self, member: &str, request: Outgoing<Value>) -> Result<Value, JobError> {
-        let running =
-            self.connection.running().ok_or_else(|| JobError::failed("this node is in no swarm"))?;
-        let node = member.parse::<NodeId>().map_err(JobError::failed)?;
+    async fn ask(&self, member: &str, message: Message<'_>) -> Result<Value, Unanswered> {
+        let request = match message.repository {
+            Some(repository) => calls::AskWorker::request(message.kind, repository, &message.body),
+            None => calls::QueryWorker::request(message.kind, &message.body),
+        };
+        let reconnecting = || Unanswered::failed("this node is reconnecting to its swarm");
+        let running = self.connection.running().ok_or_else(reconnecting)?;
+        let node = member.parse::<NodeId>().map_err(Unanswered::failed)?;
         let answer = running.peers.until_stopped(running.peers.client.ask(&node, request)).await;
-        let answer = answer.ok_or_else(|| JobError::failed("this node is reconnecting to its swarm"))?;
-        answer.map_err(JobError::failed)?.ok_or(JobError::Refused)?.json().map_err(JobError::failed)
+        let reply = answer.ok_or_else(reconnecting)?.map_err(Unanswered::failed)?;
+        reply.ok_or(Unanswered::Refused)?.json().map_err(Unanswered::failed)
+    }
+
+    async fn announce_uses(&self, repository: &RepositoryName, uses: &Uses) {
+        if let Some(running) = self.connection.running() {
+            running.announce_uses(repository, uses).await;
+        }
+    }
+
+    async fn gather_uses(
+        &self,
+        repository: &RepositoryName,
+        failed: &mut HashSet<String>,
+    ) -> Result<(), UsesUnavailable> {
+        self.gather_all_uses(repository, failed).await
     }
 }

@@ -9,8 +9,8 @@ use dockless_oci::RepositoryName;
 use dockless_peers::calls::{self, Call};
 use dockless_peers::{Request, Response, label};
 use dockless_registry::Error;
-use dockless_registry::gc::uses::{UsePeers, Uses, UsesUnavailable};
-use dockless_runtime::{Lru, async_trait, timeout};
+use dockless_registry::gc::uses::{Uses, UsesUnavailable};
+use dockless_runtime::{Lru, timeout};
 use dockless_transport::Member;
 use futures_util::future::join_all;
 
@@ -46,15 +46,9 @@ impl Default for UseReports {
     }
 }
 
-#[async_trait]
-impl UsePeers for Swarm {
-    async fn announce(&self, repository: &RepositoryName, uses: &Uses) {
-        if let Some(running) = self.connection.running() {
-            running.announce_uses(repository, uses).await;
-        }
-    }
-
-    async fn gather(
+impl Swarm {
+    /// Asks all members for their uses in a repository.
+    pub(super) async fn gather_all_uses(
         &self,
         repository: &RepositoryName,
         failed: &mut HashSet<String>,
@@ -144,7 +138,7 @@ impl Running {
         }
     }
 
-    async fn announce_uses(&self, repository: &RepositoryName, uses: &Uses) {
+    pub(super) async fn announce_uses(&self, repository: &RepositoryName, uses: &Uses) {
         let mut members = self.locator.holders(repository).await;
         members.retain(|member| self.peers.sharing.may_read(Some(member), repository));
         let sending: Vec<_> =

@@ -4,20 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_common::error::ApiError;
-use dockless_registry::jobs::{JobError, Jobs, QueryHandler};
+use dockless_registry::jobs::{Jobs, Question};
 use dockless_rest::node::{MemberProblems, Problem, RegistryProblems};
-use dockless_runtime::{BoxFuture, Problems, Runtime, async_trait};
-use serde_json::{Value, json};
+use dockless_runtime::{BoxFuture, Problems, Runtime};
 
 use super::{Engines, Reader, check, described};
 use crate::Node;
 
-/// The kind of the queries.
-const KIND: &str = "problems";
-
-/// How long a member may take for the list of problems, and for the note above other pages.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-const QUICK_ANSWER_WITHIN: Duration = Duration::from_millis(300);
+/// Asks for the problems of a member: for their list, and with less patience for the note above other pages.
+const PROBLEMS: Question<(), Vec<Problem>> = Question::new("problems", Duration::from_secs(3));
+const QUICK_PROBLEMS: Question<(), Vec<Problem>> = Question::new("problems", Duration::from_millis(300));
 
 /// How long the answers count for that note.
 const RECENT_FOR: Duration = Duration::from_secs(10);
@@ -35,7 +31,7 @@ pub(super) struct Members {
 impl Members {
     pub(super) fn new(runtime: &Runtime, jobs: &Jobs) -> Arc<Self> {
         let members = Arc::new(Self { own: runtime.problems.clone(), known: None.into() });
-        jobs.queries().handle(KIND, Arc::<Self>::downgrade(&members));
+        PROBLEMS.answer(jobs, &members, |members, _, ()| async move { Ok(members.own()) });
         members
     }
 
@@ -49,36 +45,42 @@ impl Members {
     }
 }
 
-#[async_trait]
-impl QueryHandler for Members {
-    async fn answer(&self, _member: &str, _body: Value) -> Result<Value, JobError> {
-        Ok(json!(self.own()))
-    }
-}
-
 /// Checks this node, and asks all others.
 pub fn of_members<'a>(node: &'a Node<'_>) -> BoxFuture<'a, Result<RegistryProblems, ApiError>> {
     Box::pin(async move {
         check(node, Engines::Asked).await?;
-        Ok(gather(node, Duration::ZERO, ANSWER_WITHIN).await)
+        Ok(gather(node, Duration::ZERO, &PROBLEMS).await)
     })
 }
 
 /// The same from the last seconds, which is quick.
 pub fn recent<'a>(node: &'a Node<'_>) -> BoxFuture<'a, RegistryProblems> {
-    Box::pin(gather(node, RECENT_FOR, QUICK_ANSWER_WITHIN))
+    Box::pin(gather(node, RECENT_FOR, &QUICK_PROBLEMS))
 }
 
-async fn gather(node: &Node<'_>, age_max: Duration, limit: Duration) -> RegistryProblems {
+async fn gather(
+    node: &Node<'_>,
+    age_max: Duration,
+    question: &Question<(), Vec<Problem>>,
+) -> RegistryProblems {
     let (members, jobs, clock) = (&node.monitor.members, node.registry.jobs(), &*node.runtime.clock);
     let mut known = members.known.lock().await;
     if known.as_ref().is_none_or(|(at, _)| *at + age_max <= clock.monotonic()) {
-        let answers = jobs.queries().ask_all((clock, limit), (KIND, &Value::Null)).await.into_iter();
-        let member = |(name, answer): (String, Result<Vec<Problem>, _>)| {
-            let unknown = answer.as_ref().err().map(ToString::to_string);
-            MemberProblems { name, own: false, problems: answer.unwrap_or_default(), unknown }
-        };
-        *known = Some((clock.monotonic(), answers.map(member).collect()));
+        let answers = question.ask_all(jobs, &jobs.workers().others, &()).await;
+        let mut others = Vec::new();
+        for (name, problems) in answers.answered {
+            others.push(MemberProblems { name, own: false, problems, unknown: None });
+        }
+        for (name, why) in answers.unanswered {
+            others.push(MemberProblems {
+                name,
+                own: false,
+                problems: Vec::new(),
+                unknown: Some(why.to_string()),
+            });
+        }
+        others.sort_by(|a, b| a.name.cmp(&b.name));
+        *known = Some((clock.monotonic(), others));
     }
     let own =
         MemberProblems { name: jobs.workers().own.name, own: true, problems: members.own(), unknown: None };

@@ -9,20 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_registry::access::Pattern;
-use dockless_registry::jobs::{JobError, Jobs, QueryHandler};
+use dockless_registry::jobs::{Jobs, Question, Unanswered};
 use dockless_rest::activity::AuditEvent;
 use dockless_runtime::disk::{self, OpenMode};
-use dockless_runtime::{Disk, Runtime, async_trait, timeout};
+use dockless_runtime::{Disk, Runtime, timeout};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::copies::Copier;
 use super::description::complete;
 use super::kind;
 
-/// The kind of the queries between members.
-pub const QUERY: &str = "audit";
+/// Makes a member search its events.
+pub const SEARCH: Question<Filter, Found> = Question::new("audit", Duration::from_secs(5));
 
 /// The entries that wait to be written. More are dropped.
 const QUEUE_MAX: usize = 4096;
@@ -159,7 +158,9 @@ impl RecentEvents {
         let copier = Copier::start(runtime, directory.clone(), jobs, changes);
         let recent =
             Arc::new(Self { runtime: runtime.clone(), directory, sender, searching: ().into(), copier });
-        jobs.queries().handle(QUERY, Arc::<Self>::downgrade(&recent));
+        SEARCH.answer(jobs, &recent, |recent, _, filter| async move {
+            recent.search(filter).await.map_err(Unanswered::failed)
+        });
         recent
     }
 
@@ -190,14 +191,6 @@ impl RecentEvents {
         let (disk, directory) = (self.runtime.disk.clone(), self.directory.clone());
         let search = move || search(&*disk, &directory, &filter);
         self.runtime.blocking("search audit events", search).await.map_err(io::Error::other)?
-    }
-}
-
-#[async_trait]
-impl QueryHandler for RecentEvents {
-    async fn answer(&self, _member: &str, body: Value) -> Result<Value, JobError> {
-        let filter = serde_json::from_value(body).map_err(|_| JobError::Refused)?;
-        Ok(json!(self.search(filter).await.map_err(JobError::failed)?))
     }
 }
 

@@ -7,25 +7,23 @@ use std::time::Duration;
 
 use dockless_meta::{EventFollower, ImageChange, LedgerError, Origin, View};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::jobs::{JobError, JobHandler, JobRequest, Topology, Workers};
+use dockless_registry::jobs::{RepositoryQuestion, Topology, Unanswered, Workers};
 use dockless_registry::{Error, signature_subject};
-use dockless_runtime::{Worker, async_trait, timeout};
+use dockless_runtime::Worker;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::runner::Runner;
 use super::{JOB_PREFIX, Replication, rows};
 use crate::{CHECK_EVERY, may_run};
 
-/// The kind of the requests between members.
-pub(super) const KIND: &str = "replication";
+/// Tells the member that runs a rule what has changed.
+const NOTIFY: RepositoryQuestion<Notice, ()> = RepositoryQuestion::new("replication", Duration::from_secs(5));
 
 /// The least time between two reads of the ledger.
 const READ_EVERY: Duration = Duration::from_millis(100);
 
-/// The names in one request to another member, and how long it may take.
+/// The names in one request to another member.
 const NAMES_AT_ONCE: usize = 200;
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The names that wait for a member that does not answer. Its next comparison finds the others.
 const UNSENT_MAX: usize = 100_000;
@@ -173,18 +171,15 @@ fn tags_above(view: &View, repository: &RepositoryName, name: Reference) -> Resu
 
 /// Sends names to the member that runs a rule, and keeps those that it has not taken.
 async fn send(replication: &Replication, job: &str, member: &str, names: &mut Names) {
-    let (jobs, clock) = (replication.registry.jobs(), &*replication.runtime.clock);
+    let jobs = replication.registry.jobs();
     while let Some((repository, _)) = names.first().cloned() {
         let batch: Vec<_> =
             names.iter().take_while(|(other, _)| *other == repository).take(NAMES_AT_ONCE).cloned().collect();
         let notice =
             Notice { job: job.to_owned(), names: batch.iter().map(|(_, name)| name.to_string()).collect() };
         if jobs.shares_with(member, &repository) {
-            let request = JobRequest { kind: KIND.to_owned(), repository, body: json!(notice) };
-            if !matches!(
-                timeout(clock, ANSWER_WITHIN, jobs.request(member, request)).await,
-                Ok(Ok(_) | Err(JobError::Refused))
-            ) {
+            let sent = NOTIFY.ask(jobs, member, &repository, &notice).await;
+            if !matches!(sent, Ok(()) | Err(Unanswered::Refused)) {
                 return;
             }
         }
@@ -214,20 +209,21 @@ async fn sweep(
     Ok(())
 }
 
-#[async_trait]
-impl JobHandler for Replication {
-    async fn handle(&self, request: JobRequest) -> Result<Value, JobError> {
-        let Notice { job, names } = serde_json::from_value(request.body).map_err(|_| JobError::Refused)?;
-        let runner = self.runners().into_iter().find(|one| one.rule.job() == job && one.rule.is_on_push);
-        let runner = runner.filter(|runner| runner.is_running());
-        let runner = runner.ok_or_else(|| JobError::failed("this member does not run the rule"))?;
-        let view = self.ledger.view().map_err(JobError::failed)?;
-        for name in names.iter().filter_map(|name| Reference::parse(name).ok()) {
-            runner.note(
-                &request.repository,
-                tags_above(&view, &request.repository, name).map_err(JobError::failed)?,
-            );
-        }
-        Ok(Value::Null)
-    }
+/// Starts to take the notices of other members.
+pub(super) fn answer_members(replication: &Arc<Replication>) {
+    NOTIFY.answer(
+        replication.registry.jobs(),
+        replication,
+        |this, asker, Notice { job, names }| async move {
+            let runner = this.runners().into_iter().find(|one| one.rule.job() == job && one.rule.is_on_push);
+            let runner = runner.filter(|runner| runner.is_running());
+            let runner = runner.ok_or_else(|| Unanswered::failed("this member does not run the rule"))?;
+            let view = this.ledger.view().map_err(Unanswered::failed)?;
+            for name in names.iter().filter_map(|name| Reference::parse(name).ok()) {
+                let tags = tags_above(&view, &asker.repository, name).map_err(Unanswered::failed)?;
+                runner.note(&asker.repository, tags);
+            }
+            Ok(())
+        },
+    );
 }

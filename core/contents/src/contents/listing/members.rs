@@ -4,6 +4,7 @@
 //! every repository with every other member.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_access::Caller;
@@ -11,12 +12,11 @@ use dockless_local::Error;
 use dockless_oci::{Reference, RepositoryName};
 use futures_util::stream::{self, StreamExt as _};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::search::Search;
 use super::{EXAMINED_MAX, ListOrder};
 use crate::contents::Contents;
-use crate::contents::summaries::{KIND, Question};
+use crate::jobs::RepositoryQuestion;
 use crate::stored::catalog::prefixes;
 
 /// The maximum number of repositories in the answer of one member.
@@ -24,12 +24,14 @@ const FOUND_MAX: usize = 200;
 
 /// The maximum number of members that are asked at once.
 const MEMBERS_AT_ONCE: usize = 64;
-/// How long each member may take to answer. The timeout is short, because a user is waiting.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// Asks for the tags and digests that match a text. A user is waiting.
+const SEARCH: RepositoryQuestion<String, Matches> =
+    RepositoryQuestion::new("summaries/search", Duration::from_secs(3));
 
 /// The answer of one member to a search.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Matches {
+struct Matches {
     /// The matching tags and digests of each repository. A repository whose name alone matches is not listed.
     found: BTreeMap<RepositoryName, Vec<String>>,
     /// Whether the search stopped before it had examined all repositories.
@@ -51,14 +53,7 @@ impl Contents {
             let Some(name) = names.iter().find(|name| self.jobs.shares_with(&member, name)) else {
                 return Ok(None);
             };
-            self.holders
-                .ask::<Matches>(
-                    &member,
-                    (KIND, json!(Question::Search(text.to_owned()))),
-                    name,
-                    ANSWER_WITHIN,
-                )
-                .await
+            self.holders.ask(&SEARCH, &member, name, &text.to_owned()).await
         };
         let mut answers =
             stream::iter(self.holders.storage_members()).map(ask).buffer_unordered(MEMBERS_AT_ONCE);
@@ -81,8 +76,14 @@ impl Contents {
         (all, completeness)
     }
 
+    pub(crate) fn answer_searches(self: &Arc<Self>) {
+        SEARCH.answer(&self.jobs, self, |this, asker, text| async move {
+            Ok(this.search_for(asker.member, text).await?)
+        });
+    }
+
     /// Answers the search of another member. Only the repositories that this node shares with that member are reported.
-    pub(crate) async fn search_for(&self, member: String, text: String) -> Result<Matches, Error> {
+    async fn search_for(&self, member: String, text: String) -> Result<Matches, Error> {
         let mut index = self.listing.0.clone().lock_owned().await;
         let view = self.local.view()?;
         let jobs = self.jobs.clone();

@@ -9,25 +9,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dockless_registry::jobs::{JobError, Jobs, QueryHandler, Worker as Member};
+use dockless_registry::jobs::{Jobs, Question, Unanswered, Worker as Member};
 use dockless_runtime::disk::{self, OpenMode};
-use dockless_runtime::{Disk, Runtime, StateFile, Worker, async_trait};
+use dockless_runtime::{Disk, Runtime, StateFile, Worker};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::sync::{Mutex, watch};
 
 use super::{Class, append, read_all};
 
-/// The kind of the queries between members.
-const QUERY: &str = "audit-copy";
+/// The name of the question, and the key by which the keepers are chosen.
+const KIND: &str = "audit-copy";
+
+/// Makes a keeper store copies. The answer is always true.
+const KEEP: Question<Batch, bool> = Question::new(KIND, Duration::from_secs(30));
 
 /// The members that keep copies.
 const KEEPERS: usize = 3;
 
 /// The lines of one query. Escaped as JSON, they must fit into a request between members.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 /// The pause after a round, in which changes gather; and the longest wait for the next, as the keepers may change.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -85,7 +86,11 @@ impl Copier {
         let progress_file = StateFile::json(directory.join(PROGRESS_FILE), PROGRESS_BYTES_MAX);
         let (runtime, jobs) = (runtime.clone(), jobs.clone());
         let copier = Arc::new(Self { runtime, directory, jobs, progress, progress_file, keeping });
-        copier.jobs.queries().handle(QUERY, Arc::<Self>::downgrade(&copier));
+        KEEP.answer(&copier.jobs, &copier, |copier, _, batch| async move {
+            let _alone = copier.keeping.lock().await;
+            let kept = copier.on_disk(move |disk, directory| keep(disk, directory, &batch)).await;
+            kept.map(|()| true).map_err(Unanswered::failed)
+        });
         Worker::every(&copier.runtime, "copying audit events", CHECKED_EVERY)
             .first_after(CHECKED_EVERY)
             .woken_by_changes(changes)
@@ -102,7 +107,7 @@ impl Copier {
     /// Sends each keeper what it lacks. What fails is sent in the next round. The error is that of saving the progress.
     pub(super) async fn copy(&self) -> io::Result<()> {
         let workers = self.jobs.workers();
-        let mut keepers = workers.ranked(QUERY, |member| member.shares_state);
+        let mut keepers = workers.ranked(KIND, |member| member.shares_state);
         keepers.truncate(KEEPERS);
         keepers.retain(|keeper| !workers.is_own(keeper));
         if keepers.is_empty() || !workers.own.shares_state {
@@ -140,13 +145,8 @@ impl Copier {
                 let from = *cursor;
                 let read = move |disk: &dyn Disk, directory: &Path| read_after(disk, directory, class, from);
                 let Some((bytes, next)) = self.on_disk(read).await? else { break };
-                let batch = json!(Batch { lines: with_member(&bytes, own_name), is_old });
-                let asked = self.jobs.queries().ask::<bool>(
-                    (&*self.runtime.clock, ANSWER_WITHIN),
-                    keeper,
-                    (QUERY, batch),
-                );
-                asked.await.map_err(io::Error::other)?;
+                let batch = Batch { lines: with_member(&bytes, own_name), is_old };
+                KEEP.ask(&self.jobs, keeper, &batch).await.map_err(io::Error::other)?;
                 *cursor = next;
             }
         }
@@ -163,16 +163,6 @@ impl Copier {
             .blocking("copy audit events", move || work(&*disk, &directory))
             .await
             .map_err(io::Error::other)?
-    }
-}
-
-#[async_trait]
-impl QueryHandler for Copier {
-    async fn answer(&self, _member: &str, body: Value) -> Result<Value, JobError> {
-        let batch = serde_json::from_value(body).map_err(|_| JobError::Refused)?;
-        let _alone = self.keeping.lock().await;
-        self.on_disk(move |disk, directory| keep(disk, directory, &batch)).await.map_err(JobError::failed)?;
-        Ok(true.into())
     }
 }
 
