@@ -132,6 +132,26 @@ impl AdminClient {
         }
     }
 
+    /// Like [`AdminClient::ask`]; the inner error is a refusal with the code `expected`.
+    pub(crate) async fn ask_unless<O: Typed<Body = NoBody>, T: Decoded<O::Answer>>(
+        &mut self,
+        request: Operation<O>,
+        expected: dockless_oci::ErrorCode,
+    ) -> Result<Result<T, Failure>, Failure> {
+        let (method, path) = self.target(&request);
+        let (status, answer) = self.send(method, &path, Bytes::new()).await?;
+        if status.is_success() {
+            return decode(&path, &answer).map(Ok);
+        }
+        let body = serde_json::from_slice::<ErrorBody>(&answer);
+        let failure = self.refusal(status, &answer);
+        if body.is_ok_and(|body| body.errors.iter().any(|error| error.code == expected)) {
+            Ok(Err(failure))
+        } else {
+            Err(failure)
+        }
+    }
+
     /// Like [`AdminClient::ask`], for a part of the output that is left out if the node has none, or if this user may
     /// not see it. Every other failure is an error.
     pub(crate) async fn ask_optional<O: Typed<Body = NoBody>>(

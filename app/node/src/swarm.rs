@@ -22,7 +22,7 @@ use dockless_rest::operations::Operation;
 use dockless_rest::route::Route;
 use dockless_runtime::{MetricRegistry, Problem, Runtime, async_trait};
 use dockless_store::DataDirectory;
-use dockless_swarm::{Request, Response, Swarm};
+use dockless_swarm::{Call, Request, Response, Swarm};
 use dockless_transport::GuestStream;
 use dockless_upstream::Beside;
 use http::StatusCode;
@@ -210,13 +210,14 @@ impl Api {
     /// Tells another agent what is public or allowed, and takes its word on a refused login.
     async fn answer_agent(&self, asked: &SwarmRequest) -> Option<SwarmAnswer> {
         let (agent, registry) = self.agent.as_ref()?;
-        if self.is_guest || !["publicity", "refusal"].contains(&asked.path.as_str()) {
+        let call = Call::find(&asked.method, &asked.path)?;
+        if self.is_guest || !matches!(call, Call::ShowPublicity | Call::SendRefusal) {
             return None;
         }
         let get = |name| asked.query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
         let copy = RepositoryName::parse(get("repository")?).ok()?;
         let login = str::from_utf8(&asked.body).ok().filter(|hash| !hash.is_empty());
-        if asked.path == "refusal" {
+        if call == Call::SendRefusal {
             agent.end_consent(&copy, login?).await;
             return Some(cluster::json(&true));
         }

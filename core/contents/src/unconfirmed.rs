@@ -51,7 +51,7 @@ impl Doubt {
             Self::Members => "members_away",
             Self::Cluster => "cut_off",
             Self::Upstream => "upstream_down",
-            Self::PreviousImage => "previous_image",
+            Self::PreviousImage => dockless_fetch::PREVIOUS_IMAGE,
             Self::OneCopy => "one_copy",
         }
     }

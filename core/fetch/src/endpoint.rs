@@ -66,6 +66,15 @@ pub const REPLICATION_AGENT: &str = "dockless-replication";
 /// registry. Its value is the reason, such as `upstream_down`.
 pub const UNCONFIRMED_HEADER: &str = "dockless-unconfirmed";
 
+/// The value of `UNCONFIRMED_HEADER` for an earlier image of a tag, whose newest image is on a member that is away.
+pub const PREVIOUS_IMAGE: &str = "previous_image";
+
+/// A response header that marks a list which may lack entries. Nothing may be deleted because it is not in that list.
+pub const INCOMPLETE_HEADER: &str = "dockless-incomplete";
+
+/// The value of `INCOMPLETE_HEADER` if the list is that of one of two servers, and so is good enough for a copy.
+pub const ONE_OF_TWO: &str = "one_of_two";
+
 /// A header of a 503 response. It says that the tag has moved to a newer image, which the node cannot fetch.
 pub const SUPERSEDED_HEADER: &str = "dockless-superseded";
 

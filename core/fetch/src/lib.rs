@@ -33,9 +33,9 @@ pub use deltas::{
 };
 pub use endpoint::{
     BlobUpload, CopyEndpoint, CopyTarget, DELETED_HEADER, Deletion, ERROR_HEADER, EXPIRED_HEADER,
-    MOVE_IN_VIA, POLICY_REFUSAL, PUSHED_HEADER, Permission, REPLICATION_AGENT, RemoteEndpoint,
-    ReplicationEndpoint, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER, TagPast, UNCONFIRMED_HEADER,
-    UNVERIFIED_HEADER, WITH_EARLIER, deletion_placeholder,
+    INCOMPLETE_HEADER, MOVE_IN_VIA, ONE_OF_TWO, POLICY_REFUSAL, PREVIOUS_IMAGE, PUSHED_HEADER, Permission,
+    REPLICATION_AGENT, RemoteEndpoint, ReplicationEndpoint, STILL_AWAITED, STORED_HEADER, SUPERSEDED_HEADER,
+    TagPast, UNCONFIRMED_HEADER, UNVERIFIED_HEADER, WITH_EARLIER, deletion_placeholder,
 };
 pub use engine_image::EngineImage;
 pub use fetcher::Fetcher;

@@ -182,7 +182,7 @@ async fn greet(clock: &dyn Clock, channel: &SecureChannel, listener: &dyn Listen
             let (request, _) = message::receive::<Request>(&mut stream).await?;
             let answer = match request {
                 Request::Greet => Answer::Greeting(greeting),
-                _ => Answer::Refused { why: "this node waits for the other founders".to_owned() },
+                _ => Answer::refused(&"this node waits for the other founders"),
             };
             message::send(&mut stream, &answer, &[]).await
         };

@@ -53,7 +53,7 @@ pub(crate) async fn answer_query(
     Ok(match registry.jobs().answer(&sender, Message { kind, repository: None, body }).await {
         Ok(answer) => Answer::Query(Some(answer)),
         Err(Unanswered::Refused) => Answer::Query(None),
-        Err(error) => Answer::Refused { why: error.to_string() },
+        Err(error) => Answer::refused(&error),
     })
 }
 

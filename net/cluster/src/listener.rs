@@ -82,7 +82,7 @@ pub(crate) async fn answer_all(
         if !matches!(request, Request::Look { .. })
             && let Err(why) = member.peers.check_release(key)
         {
-            return message::send(&mut stream, &Answer::Refused { why: why.to_string() }, &[]).await;
+            return message::send(&mut stream, &Answer::refused(&why), &[]).await;
         }
         match request {
             Request::Read { digest, offset } => {

@@ -1,4 +1,4 @@
-//! Why a request to a member fails. Between members, the error travels as its message in `Answer::Refused`.
+//! Why a request to a member fails. Between members, the error travels in `Answer::Refused`.
 
 use std::io;
 
@@ -15,6 +15,9 @@ pub enum MemberError {
     /// Another member refused, with this message.
     #[error("{0}")]
     Refused(String),
+    /// Another member refused because its disk is full, with this message.
+    #[error("{0}")]
+    DiskFull(String),
     /// The node at these addresses did not respond.
     #[error("{} does not answer: {source}", .addresses.join(", "))]
     NoResponse {
@@ -101,16 +104,20 @@ impl MemberError {
         Self::Raft(Box::new(error))
     }
 
-    /// Whether the disk of this node or of the other member is full. This looks at the message, because a remote error
-    /// has nothing else. All releases use the same words for a full disk.
+    /// Whether the disk of this node or of the other member is full.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.to_string().contains("the disk of the registry is full")
+        matches!(self, Self::DiskFull(_) | Self::Registry(dockless_registry::Error::DiskFull))
     }
 
     /// The error for a response other than the expected one.
     pub(crate) fn unexpected(answer: Answer) -> Self {
         match answer {
-            Answer::Refused { why } => Self::Refused(why),
+            Answer::Refused { why, is_disk_full } => {
+                // A member of 0.4.0 says it only with these words, and searches our message for them.
+                let is_disk_full =
+                    is_disk_full.unwrap_or_else(|| why.contains("the disk of the registry is full"));
+                if is_disk_full { Self::DiskFull(why) } else { Self::Refused(why) }
+            }
             Answer::Unsupported => Self::Protocol("another node does not support the request: upgrade it"),
             _ => Self::Protocol("another node sent an unexpected response"),
         }
@@ -119,6 +126,33 @@ impl MemberError {
 
 impl From<MemberError> for Answer {
     fn from(error: MemberError) -> Self {
-        Self::Refused { why: error.to_string() }
+        Self::Refused { why: error.to_string(), is_disk_full: Some(error.is_disk_full()) }
+    }
+}
+
+impl Answer {
+    /// A refusal for another reason than a full disk.
+    pub(crate) fn refused(why: &dyn std::fmt::Display) -> Self {
+        Self::Refused { why: why.to_string(), is_disk_full: Some(false) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_known_by_its_field_and_from_the_previous_release_by_its_words() {
+        let is_full = |sent| MemberError::unexpected(serde_json::from_value(sent).unwrap()).is_disk_full();
+        let words = "the disk of the registry is full";
+        let sent = json!(Answer::from(MemberError::from(dockless_registry::Error::DiskFull)));
+        assert!(sent["refused"]["why"].as_str().unwrap().contains(words));
+        assert!(is_full(sent));
+        assert!(is_full(json!({ "refused": { "why": "other words", "is_disk_full": true } })));
+        assert!(!is_full(json!(Answer::refused(&words))));
+        assert!(is_full(json!({ "refused": { "why": words } })));
+        assert!(!is_full(json!({ "refused": { "why": "the node is starting" } })));
     }
 }

@@ -212,6 +212,9 @@ pub(crate) enum Answer {
     /// The request failed, for this reason.
     Refused {
         why: String,
+        /// Whether the reason is a full disk; `None` from a member of 0.4.0.
+        #[serde(default)]
+        is_disk_full: Option<bool>,
     },
 }
 

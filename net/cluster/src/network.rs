@@ -121,7 +121,7 @@ impl Link {
             let answer = exchange(&mut stream, request, parts).await?;
             *self.stream.get_mut() = Some(stream);
             match answer {
-                Answer::Refused { why } => Err(io::Error::other(why)),
+                Answer::Refused { why, .. } => Err(io::Error::other(why)),
                 answer => Ok(answer),
             }
         };
@@ -250,7 +250,7 @@ impl Link {
                     hold.installed(clock.monotonic());
                     return Ok(vote.into());
                 }
-                Answer::Refused { why } => return Err(io::Error::other(why)),
+                Answer::Refused { why, .. } => return Err(io::Error::other(why)),
                 _ => return Err(io::Error::other("the node sent an unexpected response")),
             }
         }

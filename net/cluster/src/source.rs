@@ -186,7 +186,7 @@ impl Download {
             let request = Request::Read { digest: self.digest.clone(), offset: self.offset };
             match exchange(&mut stream, &request, &[]).await? {
                 Answer::Blob { size } => Ok(size.map(|size| (stream, size))),
-                Answer::Refused { why } => Err(io::Error::other(why)),
+                Answer::Refused { why, .. } => Err(io::Error::other(why)),
                 _ => Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected response")),
             }
         };

@@ -55,5 +55,6 @@ pub use swarm::agents::Isolation;
 pub use swarm::stopping::LEFT_BEHIND_FILE;
 
 pub use dockless_accounts::{LOGIN_KEY_ROWS, NotCaughtUp, SharedAccounts};
+pub use dockless_peers::calls::Call;
 pub use dockless_peers::{Guest, Host, Private, Request, Response, Role, Settings};
 pub use dockless_transport::{SwarmToken as Token, TokenError, with_port as address};

@@ -10,7 +10,7 @@ use dockless_common::call::Call;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_registry::{
-    Credentials, DELTA_SUFFIX, RequestContext, SIMILAR_SUFFIX, SUPERSEDED_HEADER, TagUse,
+    Credentials, DELTA_SUFFIX, RequestContext, SIMILAR_SUFFIX, SUPERSEDED_HEADER, TagUse, UNCONFIRMED_HEADER,
 };
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
@@ -137,8 +137,10 @@ impl Agent {
         };
         let mut response =
             self.serve_or_forward(call, uri, endpoint, copy, &digest, caller.is_anonymous).await?;
-        if let Some(warning) = answer.headers().get(header::WARNING) {
-            response.headers_mut().entry(header::WARNING).or_insert(warning.clone());
+        for name in [header::WARNING, header::HeaderName::from_static(UNCONFIRMED_HEADER)] {
+            if let Some(mark) = answer.headers().get(&name) {
+                response.headers_mut().entry(name).or_insert(mark.clone());
+            }
         }
         Ok(response)
     }

@@ -21,17 +21,23 @@ pub struct ApiError {
     pub body: ErrorBody,
     /// Additional headers.
     pub headers: Vec<(HeaderName, HeaderValue)>,
+    is_disk_full: bool,
 }
 
 impl ApiError {
     /// With one error.
     pub fn new(status: StatusCode, code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { status, body: ErrorBody::one(code, message), headers: Vec::new() }
+        Self { status, body: ErrorBody::one(code, message), headers: Vec::new(), is_disk_full: false }
     }
 
     /// With one error about the thing named `detail`.
     pub fn about(status: StatusCode, code: ErrorCode, message: impl Into<String>, detail: &str) -> Self {
-        Self { status, body: ErrorBody::with_detail(code, message, detail.into()), headers: Vec::new() }
+        Self {
+            status,
+            body: ErrorBody::with_detail(code, message, detail.into()),
+            headers: Vec::new(),
+            is_disk_full: false,
+        }
     }
 
     /// Adds a header. An invalid value is left out.
@@ -44,9 +50,8 @@ impl ApiError {
 
     /// Adds the name of this node to the refusal of a full disk: behind a load balancer nobody knows which member answered.
     pub fn naming_member(mut self, registry: &Registry) -> Self {
-        if self.status == StatusCode::PAYLOAD_TOO_LARGE
+        if self.is_disk_full
             && let Some(entry) = self.body.errors.first_mut()
-            && entry.message == Error::DiskFull.to_string()
             && let Some(name) = registry.member_name()
         {
             entry.message = entry.message.replacen(':', &format!(" on the cluster member {name}:"), 1);
@@ -145,7 +150,8 @@ impl From<Error> for ApiError {
             Error::QuotaExceeded(_) => (Status::FORBIDDEN, Code::Denied),
             // docker and podman print nothing of an answer of 5xx, and docker repeats the push for a minute.
             Error::DiskFull => {
-                return Self::new(Status::PAYLOAD_TOO_LARGE, Code::Denied, message).again_later();
+                let refusal = Self::new(Status::PAYLOAD_TOO_LARGE, Code::Denied, message).again_later();
+                return Self { is_disk_full: true, ..refusal };
             }
             Error::ReadOnly => {
                 return Self::new(Status::METHOD_NOT_ALLOWED, Code::Unsupported, message)
@@ -190,7 +196,7 @@ impl ApiError {
             detail: Some(serde_json::json!({ "digest": digest.as_str() })),
         });
         let body = ErrorBody { errors: errors.collect() };
-        Self { status: StatusCode::BAD_REQUEST, body, headers: Vec::new() }
+        Self { status: StatusCode::BAD_REQUEST, body, headers: Vec::new(), is_disk_full: false }
     }
 
     fn range_of_upload(status: &UploadStatus, message: String) -> Self {

@@ -1,8 +1,9 @@
-//! The `Warning` of a list that is not confirmed to be complete (RFC 7234, section 5.5).
+//! The marks of a list that is not confirmed to be complete: a header, and a `Warning` (RFC 7234, section 5.5).
 //!
-//! `dockless copy` and replication rules delete nothing after a warning with the words "may be incomplete".
+//! `dockless copy` and replication rules delete nothing by a marked list. Those of 0.4.0 search the warning for the
+//! words "may be incomplete" and "one of two servers".
 
-use dockless_registry::{Error, Freshness};
+use dockless_registry::{Error, Freshness, INCOMPLETE_HEADER, ONE_OF_TWO};
 use http::{HeaderMap, HeaderValue, header};
 
 /// Warns of a list that comes from the copy on this node alone.
@@ -16,13 +17,13 @@ pub fn warn_if_stale(headers: &mut HeaderMap, freshness: Freshness) {
             "110 - \"another registry does not answer: this list is that of this node, and may be incomplete\""
         }
     };
-    headers.append(header::WARNING, HeaderValue::from_static(text));
+    mark(headers, "true", text);
 }
 
 /// Adds to [`warn_if_stale`] that the list is good enough for a copy, although not for a deletion.
 pub fn note_one_of_two(headers: &mut HeaderMap) {
     let text = "199 - \"this is one of two servers, and has all that the other one has confirmed\"";
-    headers.append(header::WARNING, HeaderValue::from_static(text));
+    mark(headers, ONE_OF_TWO, text);
 }
 
 /// Warns of search results that may lack entries. Unlike lists, searches do not fail for that.
@@ -31,7 +32,12 @@ pub fn warn_if_partial(headers: &mut HeaderMap, checked: &Result<Freshness, Erro
         Ok(freshness) => warn_if_stale(headers, *freshness),
         Err(_) => {
             let text = "299 - \"these results may be incomplete: members that may have more do not answer\"";
-            headers.append(header::WARNING, HeaderValue::from_static(text));
+            mark(headers, "true", text);
         }
     }
+}
+
+fn mark(headers: &mut HeaderMap, value: &'static str, warning: &'static str) {
+    headers.insert(INCOMPLETE_HEADER, HeaderValue::from_static(value));
+    headers.append(header::WARNING, HeaderValue::from_static(warning));
 }

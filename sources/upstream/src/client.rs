@@ -33,6 +33,7 @@ use crate::credential_program::HelperCache;
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::{Limits, Operation, Pulls};
 use crate::login::{Account, AccountFiles, Logins};
+use crate::marks::Mark;
 use crate::members::Members;
 use crate::servers::Servers;
 use crate::settings::{Settings, UpstreamMetrics};
@@ -570,8 +571,8 @@ impl UpstreamClient {
         let labels = [("upstream", name.to_owned()), ("status", status.as_str().to_owned())];
         self.metrics.requests.get_or_create(&labels).inc();
         let is_trusted =
-            self.trusts_one_of_two.load(Ordering::Relaxed) && warns(answer, "one of two servers");
-        if may_be_incomplete(answer) && !is_trusted {
+            self.trusts_one_of_two.load(Ordering::Relaxed) && Mark::OneOfTwo.is_in(answer.headers());
+        if Mark::Incomplete.is_in(answer.headers()) && !is_trusted {
             self.incomplete_lists.fetch_add(1, Ordering::Relaxed);
         }
         if self.is_own(answer.url()) {
@@ -638,16 +639,6 @@ impl UpstreamClient {
     }
 }
 
-/// Whether a list of Dockless may lack what an absent member has.
-pub(crate) fn may_be_incomplete(answer: &Response) -> bool {
-    warns(answer, "may be incomplete")
-}
-
-/// Whether a Dockless gives an earlier image of a tag, because the member with the newest one is away.
-pub(crate) fn is_previous_image(answer: &Response) -> bool {
-    warns(answer, "this is the previous one")
-}
-
 /// The message with which the trust policy of a Dockless refuses an image, if this is such a refusal.
 pub(crate) fn policy_refusal(answer: &Response) -> Option<&str> {
     let message = answer.headers().get(ERROR_HEADER)?.to_str().ok()?;
@@ -663,12 +654,6 @@ fn superseded(headers: &HeaderMap) -> SourceError {
     } else {
         SourceError::Refused(why)
     }
-}
-
-fn warns(answer: &Response, text: &str) -> bool {
-    let mut warnings =
-        answer.headers().get_all(header::WARNING).iter().filter_map(|value| value.to_str().ok());
-    warnings.any(|warning| warning.contains(text))
 }
 
 fn is_rejected(answer: &Response) -> bool {

@@ -17,6 +17,7 @@ mod error;
 mod follower;
 mod limits;
 mod login;
+mod marks;
 mod members;
 mod nearness;
 mod parts;

@@ -26,10 +26,11 @@ use reqwest::{Response, Url};
 use serde::Deserialize;
 
 use crate::blob::Download;
-use crate::client::{CATALOG, Pace, Request, UpstreamClient, Write, is_web_page, may_be_incomplete};
+use crate::client::{CATALOG, Pace, Request, UpstreamClient, Write, is_web_page};
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::Operation;
 use crate::login::Credentials;
+use crate::marks::Mark;
 use crate::public::length;
 use crate::settings::{Settings, UpstreamMetrics};
 use crate::upstream::{
@@ -428,7 +429,7 @@ impl CopyEndpoint for RemoteRegistry {
         if !answer.status().is_success() {
             return Err(self.refusal(answer, &format!("list the referrers in {repository}")).await);
         }
-        if may_be_incomplete(&answer) {
+        if Mark::Incomplete.is_in(answer.headers()) {
             return Err(SourceError::Unavailable(format!(
                 "{} cannot list all referrers at present",
                 self.name

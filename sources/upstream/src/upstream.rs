@@ -24,13 +24,12 @@ use serde_json::{Value, json};
 
 use crate::address::UpstreamAddress;
 use crate::blob::{self, Download};
-use crate::client::{
-    CATALOG, ClusterLogin, Request, UpstreamClient, is_previous_image, is_web_page, policy_refusal,
-};
+use crate::client::{CATALOG, ClusterLogin, Request, UpstreamClient, is_web_page, policy_refusal};
 use crate::contact::Outcome;
 use crate::error::UpstreamSetupError;
 use crate::limits::Pulls;
 use crate::login::secret;
+use crate::marks::Mark;
 use crate::members::Members;
 use crate::servers::Servers;
 use crate::settings::{Settings, UpstreamMetrics};
@@ -183,7 +182,7 @@ impl UpstreamRegistry {
     pub(crate) fn note_checked(&self, name: &str, path: &str, answer: &Response) {
         if let Some(digest) = digest_in(answer)
             && !path.contains(':')
-            && !is_previous_image(answer)
+            && !Mark::PreviousImage.is_in(answer.headers())
         {
             self.checked
                 .insert((name.to_owned(), path.to_owned()), (digest, self.client.runtime.clock.monotonic()));
@@ -414,7 +413,7 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
         }
         let Some(answer) = self.client.evaluate(&request, answer).await? else { return Ok(None) };
         // The cached tag must not move back. Without one, the pull gets this image with a warning.
-        if is_previous_image(&answer) {
+        if Mark::PreviousImage.is_in(answer.headers()) {
             let why = "the member with the newest image of the tag is away";
             return Err(SourceError::Refused(why.to_owned()));
         }

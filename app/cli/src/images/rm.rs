@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::target::Target;
-use dockless_oci::{Reference, RepositoryName};
+use dockless_oci::{ErrorCode, Reference, RepositoryName};
 use dockless_rest::operations as op;
 use dockless_rest::repositories::{Removed, RemovedRepository};
 use serde_json::json;
@@ -107,7 +107,10 @@ impl Rm {
                 }
                 let request = || op::DeleteRepository::at().with("name", repository);
                 loop {
-                    match client.ask::<_, RemovedRepository>(request()).await {
+                    match client
+                        .ask_unless::<_, RemovedRepository>(request(), ErrorCode::TagImmutable)
+                        .await?
+                    {
                         Ok(RemovedRepository { complete: true, .. }) => return Ok(()),
                         Ok(_) => {}
                         Err(failure) => return Err(name_immutable_tags(client, repository, failure).await),
@@ -160,15 +163,12 @@ impl Rm {
     }
 }
 
-/// Says which tags have kept a repository from being removed, if that is the `failure`.
+/// Says which tags have kept a repository from being removed; returns `failure` if they cannot be listed.
 async fn name_immutable_tags(
     client: &mut AdminClient,
     repository: &RepositoryName,
     failure: Failure,
 ) -> Failure {
-    if failure.message != dockless_registry::Error::TagImmutable.to_string() {
-        return failure;
-    }
     let mut tags = client.tags(repository).await.unwrap_or_default();
     tags.retain(|row| row.immutable);
     let Some(first) = tags.first() else { return failure };

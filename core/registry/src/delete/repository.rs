@@ -61,12 +61,10 @@ impl Deleter {
         Box::pin(deletion.run(async move {
             self.local.writable()?;
             let (found, completeness) = self.contents.repository(repository).await?.with_gap();
-            // A replica on a full disk must be able to free space. The pushes that it could not record are deleted with
-            // the content of the other members.
-            let is_full_replica = completeness == Err(NamesError::Unrecorded(Error::DiskFull).into())
-                && self.fetcher.names.0.as_ref().is_some_and(|names| names.has_replica(repository));
-            if !is_full_replica {
-                completeness?;
+            if let Err(gap) = completeness
+                && !self.is_full_replica(repository).await
+            {
+                return Err(gap);
             }
             let mut exists = found.exists()?;
             drop(found);
@@ -113,6 +111,14 @@ impl Deleter {
                 complete,
             })
         }))
+    }
+
+    /// A replica on a full disk must be able to free space. The pushes that it could not record are deleted with the
+    /// content of the other members.
+    async fn is_full_replica(&self, repository: &RepositoryName) -> bool {
+        let Some(names) = &self.fetcher.names.0 else { return false };
+        names.has_replica(repository)
+            && names.look_up_tags(repository).await == Err(NamesError::Unrecorded(Error::DiskFull))
     }
 }
 

@@ -215,7 +215,7 @@ impl VolumeRaft {
         let request = Request::Volumes(VolumeRequest::Fetch(file));
         let answer = self.member.peers.exchange(node, &request, &[], APPLIED_WITHIN, Repeat::Allowed).await;
         let bytes = match answer? {
-            (Answer::Refused { why }, _) => return Err(MemberError::Refused(why)),
+            (refusal @ Answer::Refused { .. }, _) => return Err(MemberError::unexpected(refusal)),
             (_, mut parts) => parts.pop().unwrap_or_default(),
         };
         let verify = move || (Digest::sha256(&bytes) == file.digest()).then_some(bytes);
@@ -326,7 +326,7 @@ impl Replicas for ClusterReplicas {
         let call = Request::Volumes(VolumeRequest::Call { name: name.clone(), token });
         match raft.member.peers.exchange(&node, &call, &[request], TRANSFER_MAX, Repeat::Never).await {
             Ok((Answer::LeaseLost, _)) => Err(Error::LeaseLost(name.clone())),
-            Ok((Answer::Refused { why }, _)) => Err(failed(&why)),
+            Ok((Answer::Refused { why, .. }, _)) => Err(failed(&why)),
             Ok((_, mut parts)) => parts.pop().ok_or_else(|| failed("its response is empty")),
             Err(error) => Err(failed(&error.to_string())),
         }
