@@ -13,6 +13,7 @@ mod manual;
 mod names;
 mod owners;
 mod source;
+mod terminal;
 mod tree;
 mod views;
 mod words;
@@ -49,6 +50,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     for (path, text) in tree.rust() {
         let source = source::RustFile::new(path, text);
         findings.extend(owners::check_uses(&source));
+        findings.extend(terminal::check(&source));
         findings.extend(views::check(&source));
         findings.extend(words::check(&source));
     }

@@ -8,6 +8,7 @@ pub(crate) mod reference;
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
+use dockless_api::visible::Form;
 use dockless_config::failure::Failure;
 
 /// The maximum length of an answer on the terminal, which is one word.
@@ -32,7 +33,7 @@ pub(crate) fn consent(question: &str, answered: bool, instead: &str) -> Result<(
         return Err(Failure::usage("cannot ask for confirmation, because standard input is not a terminal")
             .hint(format!("give {instead}")));
     }
-    let mut terminal = io::stderr().lock();
+    let mut terminal = output::err(Form::Lines);
     let _ = write!(terminal, "{question} [y/N] ").and_then(|()| terminal.flush());
     let mut answer = String::new();
     let read = io::Read::take(io::stdin().lock(), ANSWER_BYTES_MAX).read_line(&mut answer);

@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal as _;
 
+use dockless_api::visible::{Escaping, Form};
 use dockless_config::settings::{Log, LogFormat, LogLevel};
 use dockless_runtime::TRACES;
 use dockless_telemetry::Tracer;
@@ -57,7 +58,11 @@ fn lines<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: tracing::Subscriber + for<'a> LookupSpan<'a>,
 {
-    let lines = fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    let form = match format {
+        LogFormat::Json => Form::Json,
+        LogFormat::Text => Form::Lines,
+    };
+    let lines = fmt::layer().with_writer(move || Escaping::new(std::io::stderr(), form)).with_ansi(false);
     match format {
         LogFormat::Json => lines.json().flatten_event(true).with_span_list(false).boxed(),
         LogFormat::Text => lines.boxed(),

@@ -9,6 +9,7 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use crate::body::request::RequestBodyError;
 use crate::body::response::ResponseBody;
 use crate::reply;
+use crate::visible::{Form, escaped};
 
 /// `Retry-After`, in seconds, for requests that were refused because of load or shutdown.
 pub const RETRY_AFTER_SECONDS: &str = "5";
@@ -88,7 +89,11 @@ impl ApiError {
     }
 
     /// The JSON response. It must not be cached.
-    pub fn into_response(self) -> Response<ResponseBody> {
+    pub fn into_response(mut self) -> Response<ResponseBody> {
+        // Clients print a message as it is.
+        for error in &mut self.body.errors {
+            error.message = escaped(&error.message, Form::Lines).into_owned();
+        }
         let mut response = reply::json(self.status, self.body.to_json());
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -18,3 +18,4 @@ pub mod settings;
 pub mod swarm;
 pub mod telemetry;
 pub mod unconfirmed;
+pub mod visible;

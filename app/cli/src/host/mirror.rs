@@ -86,7 +86,7 @@ impl Mirror {
     /// Shows the changes, asks for confirmation, and writes them.
     pub(crate) fn run(&self) -> Result<(), Failure> {
         let MirrorAction::Setup(setup) = &self.action;
-        setup.files.on_machine(|machine| setup.run(machine, &mut std::io::stdout()))
+        setup.files.on_machine(|machine| setup.run(machine, &mut output::out()))
     }
 }
 

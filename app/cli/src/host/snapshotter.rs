@@ -7,6 +7,7 @@ pub(super) mod setup;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use dockless_api::visible::Form;
 use dockless_config::failure::Failure;
 use dockless_node::signals::Signals;
 use dockless_runtime::Runtime;
@@ -15,6 +16,7 @@ use tokio::net::{UnixListener, UnixStream};
 use self::containerd::Config;
 use super::client_files::{Machine, refused};
 use crate::NodeArgs;
+use crate::terminal::output;
 
 const SOCKET: &str = "/run/dockless-snapshotter/snapshotter.sock";
 /// The default directory of earlier releases.
@@ -70,7 +72,8 @@ impl Snapshotter {
                 Failure::failed("the snapshotter needs root to mount file systems").hint("run it as root")
             );
         }
-        let format = tracing_subscriber::fmt().with_writer(std::io::stderr).with_target(false);
+        let form = if self.node.json { Form::Json } else { Form::Lines };
+        let format = tracing_subscriber::fmt().with_writer(move || output::err(form)).with_target(false);
         if self.node.json {
             format.json().init()
         } else {

@@ -113,7 +113,7 @@ impl Trust {
         let root = absolute_root(self.root.as_deref())?;
         let (shared, user) = whose_clients(&root)?;
         let machine = Machine { disk: &RealDisk, root: &root, shared, user };
-        let mut out = std::io::stdout();
+        let mut out = output::out();
         if self.undo {
             self.take_back(&machine, &mut out)
         } else {

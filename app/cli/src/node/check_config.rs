@@ -87,7 +87,7 @@ impl CheckConfig {
             ("file", &given),
         ];
         name_origins(document.as_table_mut(), &origins);
-        output::text(&document.to_string())?;
+        output::document(&document.to_string())?;
         let Some(data) = self.data.clone().or_else(|| crate::data_directory(&settings, &environment).ok())
         else {
             return Ok(());

@@ -129,7 +129,7 @@ impl Command {
                         "note: owners have set further rules, which `apply` keeps; `dockless org rule` shows them",
                     );
                 }
-                output::text(&stored.text)
+                output::document(&stored.text)
             }
             Action::Diff(change) => change.send(Mode::DryRun).await,
             Action::Apply(Apply { change, yes }) => change.send(Mode::of(*yes)).await,

@@ -8,6 +8,6 @@ use std::io::Write;
 /// process if a thread asks for random bytes afterwards.
 pub(crate) fn immediately(code: u8) -> ! {
     // A return from `main` does the same: it flushes the last partial line and ignores errors.
-    let _ = std::io::stdout().flush();
+    let _ = super::output::out().flush();
     signal_hook::low_level::exit(code.into())
 }

@@ -1,7 +1,11 @@
 //! The output of commands: tables, JSON, and errors with hints.
+//!
+//! Commands write to standard output and standard error only through this module, which escapes invisible characters.
+//! `cargo xtask tidy` checks that.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal as _, Write};
 
+use dockless_api::visible::{Escaping, Form, escaped};
 use dockless_config::failure::Failure;
 use dockless_oci::Digest;
 use serde::Serialize;
@@ -9,6 +13,46 @@ use serde::Serialize;
 pub(crate) use dockless_api::readable::{count, date, size};
 /// The number of spaces between two columns.
 const GAP: usize = 2;
+
+/// A longer cell does not widen its column, so that it shifts only its own row. The longest name of an image fits.
+const COLUMN_CHARS_MAX: usize = 400;
+
+/// A long table is printed in parts of this many rows, which is one page of a list.
+const ROWS_AT_ONCE: usize = 1_000;
+
+/// The JSON of a long list is printed in parts of about this size.
+const JSON_BYTES_AT_ONCE: usize = 256 << 10;
+
+/// Standard output, for text.
+pub(crate) fn out() -> impl Write {
+    Escaping::new(io::stdout(), Form::Lines)
+}
+
+/// Standard error.
+pub(crate) fn err(form: Form) -> impl Write {
+    Escaping::new(io::stderr(), form)
+}
+
+/// Standard output, for the content of a file. A pipe or a file gets the exact bytes.
+pub(crate) fn content() -> Box<dyn Write> {
+    if io::stdout().is_terminal() { Box::new(out()) } else { Box::new(io::stdout()) }
+}
+
+/// Like [`text`], for a file that programs read again. See [`content`].
+pub(crate) fn document(text: &str) -> Result<(), Failure> {
+    write(content(), text)
+}
+
+/// Moves the cursor to the top of an empty screen.
+pub(crate) fn clear_screen() -> Result<(), Failure> {
+    write(io::stdout(), "\x1b[H\x1b[2J")
+}
+
+/// Replaces the last line of standard error, which must be a terminal.
+pub(crate) fn replace_line(text: &str) {
+    // An error means that the terminal is gone, so it does not matter.
+    let _ = write(io::stderr(), &format!("\r\x1b[K{}", visible(text)));
+}
 
 /// Writes one line to standard output.
 pub(crate) fn line(line: &str) -> Result<(), Failure> {
@@ -46,7 +90,10 @@ fn with_short_digests(text: &str) -> String {
 /// # Errors
 /// If standard output cannot be written, for example because the disk is full.
 pub(crate) fn text(text: &str) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
+    write(out(), text)
+}
+
+fn write(mut out: impl Write, text: &str) -> Result<(), Failure> {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(Failure::failed(format!("cannot write to standard output: {error}")))
@@ -57,7 +104,7 @@ pub(crate) fn text(text: &str) -> Result<(), Failure> {
 
 /// Writes a line to standard error, so that scripts do not read it.
 pub(crate) fn note(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = err(Form::Lines).write_all(format!("{text}\n").as_bytes());
 }
 
 /// Writes a value as JSON to standard output.
@@ -68,7 +115,54 @@ pub(crate) fn json(value: &impl Serialize) -> Result<(), Failure> {
 /// A value as indented JSON, with a line break at the end.
 pub(crate) fn json_text(value: &impl Serialize) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value).map_err(|error| Failure::failed(error.to_string()))?;
-    Ok(text + "\n")
+    Ok(escaped(&text, Form::Json).into_owned() + "\n")
+}
+
+/// Prints a JSON object with one long list, without holding the list.
+pub(crate) struct JsonList {
+    key: &'static str,
+    unprinted: String,
+    is_empty: bool,
+}
+
+impl JsonList {
+    /// `key` is the field with the list.
+    pub(crate) fn new(key: &'static str) -> Self {
+        Self { key, unprinted: format!("{{\n  \"{key}\": ["), is_empty: true }
+    }
+
+    pub(crate) fn extend(&mut self, items: impl IntoIterator<Item = impl Serialize>) -> Result<(), Failure> {
+        for item in items {
+            if !self.is_empty {
+                self.unprinted.push(',');
+            }
+            self.is_empty = false;
+            for line in json_text(&item)?.lines() {
+                self.unprinted.extend(["\n    ", line]);
+            }
+            if self.unprinted.len() >= JSON_BYTES_AT_ONCE {
+                text(&std::mem::take(&mut self.unprinted))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the object with the other fields of `rest`.
+    pub(crate) fn finish(self, rest: &impl Serialize) -> Result<(), Failure> {
+        text(&self.end(rest)?)
+    }
+
+    fn end(self, rest: &impl Serialize) -> Result<String, Failure> {
+        let mut rest = serde_json::to_value(rest).map_err(|error| Failure::failed(error.to_string()))?;
+        let mut end = "\n}\n".to_owned();
+        if let Some(fields) = rest.as_object_mut() {
+            fields.remove(self.key);
+            if !fields.is_empty() {
+                end = json_text(fields)?.replacen('{', ",", 1);
+            }
+        }
+        Ok(format!("{}{}{end}", self.unprinted, if self.is_empty { "]" } else { "\n  ]" }))
+    }
 }
 
 /// Writes the error of a command to standard error.
@@ -83,6 +177,8 @@ pub(crate) fn failure(failure: &Failure) {
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
     right: Vec<bool>,
+    /// The widths of the columns in the rows that were printed already.
+    printed_widths: Vec<usize>,
 }
 
 impl Table {
@@ -92,6 +188,7 @@ impl Table {
         Self {
             rows: vec![titles.iter().map(|title| title.trim_start_matches('>').to_owned()).collect()],
             right,
+            printed_widths: vec![0; titles.len()],
         }
     }
 
@@ -101,48 +198,62 @@ impl Table {
         self.rows.push(cells.iter().map(|cell| visible(cell)).collect());
     }
 
-    /// The table as text, with short digests if it is wider than the terminal.
-    pub(crate) fn render(&self) -> String {
-        let text = self.aligned();
-        if !is_too_wide(&text) {
-            return text;
+    /// Prints the rows so far and forgets them, if they are many. Later rows can make a column wider.
+    pub(crate) fn print_if_long(&mut self) -> Result<(), Failure> {
+        if self.rows.len() < ROWS_AT_ONCE {
+            return Ok(());
         }
-        let rows = self.rows.iter().map(|row| row.iter().map(|cell| with_short_digests(cell)).collect());
-        Self { rows: rows.collect(), right: self.right.clone() }.aligned()
+        let (part, widths) = self.fitted();
+        self.rows.clear();
+        self.printed_widths = widths;
+        text(&part)
     }
 
-    /// Without spaces at the ends of lines.
-    fn aligned(&self) -> String {
-        let width =
-            |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-        let widths: Vec<_> = (0..self.right.len()).map(width).collect();
+    /// The rows that were not printed yet, with short digests if they are wider than the terminal.
+    pub(crate) fn render(&self) -> String {
+        self.fitted().0
+    }
+
+    fn fitted(&self) -> (String, Vec<usize>) {
+        let (text, widths) = self.aligned(&self.rows);
+        if !is_too_wide(&text) {
+            return (text, widths);
+        }
+        let rows = self.rows.iter().map(|row| row.iter().map(|cell| with_short_digests(cell)).collect());
+        self.aligned(&Vec::from_iter(rows))
+    }
+
+    /// The text, without spaces at the ends of lines, and the widths of its columns.
+    fn aligned(&self, rows: &[Vec<String>]) -> (String, Vec<usize>) {
+        let mut widths = self.printed_widths.clone();
+        for row in rows {
+            for (cell, width) in row.iter().zip(&mut widths) {
+                let length = cell.chars().count();
+                if length <= COLUMN_CHARS_MAX {
+                    *width = length.max(*width);
+                }
+            }
+        }
         let mut text = String::new();
-        for row in &self.rows {
+        for row in rows {
             let mut line = String::new();
             for ((cell, width), right) in row.iter().zip(&widths).zip(&self.right) {
-                if *right {
-                    line.push_str(&format!("{cell:>width$}"));
-                } else {
-                    line.push_str(&format!("{cell:<width$}"));
-                }
-                line.push_str(&" ".repeat(GAP));
+                let padding = width.saturating_sub(cell.chars().count());
+                let (before, after) = if *right { (padding, GAP) } else { (0, padding + GAP) };
+                line.extend(std::iter::repeat_n(' ', before));
+                line.push_str(cell);
+                line.extend(std::iter::repeat_n(' ', after));
             }
             text.push_str(line.trim_end());
             text.push('\n');
         }
-        text
+        (text, widths)
     }
 }
 
-/// Escapes invisible characters in text from others, which could move the cursor of a terminal or hide a line.
+/// Keeps text from others on its line: escapes line breaks too, which all other output passes on.
 pub(crate) fn visible(text: &str) -> String {
-    text.chars().fold(String::with_capacity(text.len()), |mut shown, char| {
-        match char {
-            '"' | '\'' | '\\' => shown.push(char),
-            _ => shown.extend(char.escape_debug()),
-        }
-        shown
-    })
+    escaped(text, Form::Word).into_owned()
 }
 
 /// The first twelve hexadecimal digits of a digest, as docker shows them.
@@ -180,6 +291,25 @@ mod tests {
         table.row(vec!["a".into(), "1 B".into(), String::new()]);
         table.row(vec!["longer".into(), "10 KiB".into(), "x".into()]);
         assert_eq!(table.render(), "NAME      SIZE  NOTE\na          1 B\nlonger  10 KiB  x\n");
+    }
+
+    #[test]
+    fn a_very_long_cell_shifts_only_its_row() {
+        let long = "x".repeat(70_000);
+        let mut table = Table::new(&["NAME", "NOTE"]);
+        table.row(vec![long.clone(), "a".into()]);
+        table.row(vec!["short".into(), "b".into()]);
+        assert_eq!(table.render(), format!("NAME   NOTE\n{long}  a\nshort  b\n"));
+    }
+
+    #[test]
+    fn a_list_in_parts_is_the_json_of_the_whole() {
+        use serde_json::json;
+        for whole in [json!({ "a": [] }), json!({ "a": [{ "x": "\n{" }, 2], "b": { "c": [1] }, "d": null })] {
+            let mut list = JsonList::new("a");
+            list.extend(whole["a"].as_array().unwrap()).unwrap();
+            assert_eq!(list.end(&whole).unwrap(), json_text(&whole).unwrap());
+        }
     }
 
     #[test]

@@ -6,6 +6,8 @@ use std::time::Duration;
 use dockless_runtime::{Runtime, timeout};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use super::output::visible;
+
 /// How often the bar is updated during a copy.
 pub(crate) const DRAW_EVERY: Duration = Duration::from_millis(100);
 
@@ -73,7 +75,7 @@ impl CopyBar {
 
     /// Shows the name of the content that is being copied.
     pub(crate) fn begin(&self, what: impl Into<String>) {
-        self.0.set_message(what.into());
+        self.0.set_message(visible(&what.into()));
     }
 
     /// Adds completed bytes, whether or not they had to be copied.

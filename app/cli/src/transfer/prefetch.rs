@@ -1,6 +1,6 @@
 //! `dockless prefetch`: fetches images from the registries that a node mirrors, before anybody asks for them.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 use clap::Args;
@@ -230,22 +230,15 @@ impl<'a> Bar<'a> {
         if self.shown {
             let (received, size) = (self.received.get(), self.size);
             let percent = received * 100 / size.max(1);
-            let text = format!(
-                "\r\u{1b}[K{}  {percent} %  {} of {}",
-                self.name,
-                output::size(received),
-                output::size(size)
-            );
-            let mut terminal = std::io::stderr().lock();
-            // An error means that the terminal is gone, so it does not matter.
-            let _ = terminal.write_all(text.as_bytes()).and_then(|()| terminal.flush());
+            let text =
+                format!("{}  {percent} %  {} of {}", self.name, output::size(received), output::size(size));
+            output::replace_line(&text);
         }
     }
 
     fn end(&self) {
         if self.shown {
-            let mut terminal = std::io::stderr().lock();
-            let _ = terminal.write_all(b"\r\x1b[K").and_then(|()| terminal.flush());
+            output::replace_line("");
         }
     }
 }

@@ -98,7 +98,7 @@ impl Setup {
             Some(node) => block_on(Box::pin(self.confirm(machine, node))),
             None => Ok(Confirmation::default()),
         };
-        self.files.run(machine, subject(next_step), |_| Ok(files), confirm, &mut std::io::stdout())?;
+        self.files.run(machine, subject(next_step), |_| Ok(files), confirm, &mut output::out())?;
         if is_for_pods && before.discards_layers() && before.snapshotter() != NAME {
             output::note(
                 "containerd has `discard_unpacked_layers`: run this command again after its restart. Until then, pods \
@@ -122,7 +122,7 @@ impl Setup {
     }
 
     fn undo(&self, machine: &Machine<'_>) -> Result<(), Failure> {
-        let (path, out) = (machine.place(Path::new(CONFIG)), &mut std::io::stdout());
+        let (path, out) = (machine.place(Path::new(CONFIG)), &mut output::out());
         let done =
             subject("Restart containerd, and docker if it used the snapshotter. Then stop the snapshotter.");
         let record = FileChanges::read(machine, &machine.record(done.command, done.client))?;

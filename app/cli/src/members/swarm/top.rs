@@ -18,9 +18,6 @@ use crate::terminal::output::{self, Table};
 /// The time between two looks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Clears a terminal.
-const CLEAR: &str = "\x1b[H\x1b[2J";
-
 #[derive(Args)]
 pub(super) struct Top {
     /// Print the transfers of one second, and exit
@@ -45,8 +42,10 @@ impl Top {
             if self.node.json {
                 return output::json(&json!({ "transfers": transfers }));
             }
-            let text = shown(&transfers);
-            output::text(&if goes_on { format!("{CLEAR}{text}") } else { text })?;
+            if goes_on {
+                output::clear_screen()?;
+            }
+            output::text(&shown(&transfers))?;
             if !goes_on {
                 return Ok(());
             }
