@@ -32,6 +32,9 @@ use crate::storage::LocalStorage;
 /// The maximum number of referrers that are purged with a manifest. Garbage collection removes the rest.
 const REFERRERS_MAX: usize = 1_000;
 
+/// How many rows are read, in growing steps, in search of content to release. One read returns at most 10,000.
+const SAMPLE_ROWS: [usize; 3] = [64, 1_000, 10_000];
+
 /// The result of a purge on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PurgedHere {
@@ -209,10 +212,8 @@ impl LocalBin {
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
             let mut has_released = false;
-            for repository in self.repositories().await? {
-                if applies(&repository) {
-                    has_released |= self.release_from(&repository).await?;
-                }
+            for repository in self.repositories_with_unused(applies).await? {
+                has_released |= self.release_from(&repository).await?;
             }
             Ok(has_released)
         })
@@ -224,12 +225,16 @@ impl LocalBin {
         applies: &'a (dyn Fn(&RepositoryName) -> bool + Sync),
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async move {
-            for repository in self.repositories().await? {
-                if !applies(&repository) {
-                    continue;
-                }
+            for repository in self.repositories_with_unused(applies).await? {
+                let view = self.local.view()?;
+                // A few digests settle it without reading a large deletion.
+                let sample = in_bin(&view, &repository, first_unused(&view, &repository, SAMPLE_ROWS[0])?)?;
+                drop(view);
                 let run = self.begin_run().await?;
-                let digests = self.entries_of(&repository)?.into_iter().map(|entry| entry.digest).collect();
+                if !run.removable(&repository, &sample, IfUsed::Keep)?.is_empty() {
+                    return Ok(true);
+                }
+                let digests = release_candidates(&self.local.view()?, &repository)?;
                 if !run.removable(&repository, &digests, IfUsed::Keep)?.is_empty() {
                     return Ok(true);
                 }
@@ -238,11 +243,22 @@ impl LocalBin {
         })
     }
 
-    /// The repositories that have entries in the bin.
-    async fn repositories(&self) -> Result<BTreeSet<RepositoryName>, Error> {
+    /// The repositories that have entries in the bin, and may have something to release.
+    async fn repositories_with_unused(
+        &self,
+        applies: &(dyn Fn(&RepositoryName) -> bool + Sync),
+    ) -> Result<Vec<RepositoryName>, Error> {
         let view = self.local.view()?;
-        let list = move || entries(&view, &BinScope::All).map(|entry| Ok(entry?.repository)).collect();
-        self.local.runtime.blocking("list the bin", list).await?
+        let list = move || {
+            let mut found = Vec::new();
+            while let Some(next) = view.bin().next_with_unused(found.last())? {
+                found.push(next);
+            }
+            Ok::<_, Error>(found)
+        };
+        let mut repositories = self.local.runtime.blocking("list the bin", list).await??;
+        repositories.retain(applies);
+        Ok(repositories)
     }
 
     async fn release_from(&self, repository: &RepositoryName) -> Result<bool, Error> {
@@ -251,7 +267,7 @@ impl LocalBin {
         // Repeat, because each round adds bin entries for the platforms, referrers and layers of the manifests that it
         // has removed.
         loop {
-            let digests = self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect();
+            let digests = release_candidates(&self.local.view()?, repository)?;
             if !run.remove_deleted(repository, &digests, IfUsed::Keep).await? {
                 return Ok(has_released);
             }
@@ -392,6 +408,41 @@ impl LocalBin {
         }
         Ok(sizes)
     }
+}
+
+/// Digests in the bin of a repository, among them all that are unused.
+///
+/// This reads the shorter of the two lists. A release empties the list of unused content, so the pushes that a quota
+/// refuses afterwards do not read the bin.
+fn release_candidates(view: &View, repository: &RepositoryName) -> Result<BTreeSet<Digest>, Error> {
+    let scope = BinScope::Repository(repository.clone());
+    for limit in SAMPLE_ROWS {
+        let unused = first_unused(view, repository, limit)?;
+        if unused.len() < limit {
+            return in_bin(view, repository, unused);
+        }
+        if view.bin().entries(&scope, None, limit)?.len() < limit {
+            break;
+        }
+    }
+    entries(view, &scope).map(|entry| Ok(entry?.digest)).collect()
+}
+
+/// At most `limit` unused manifests of a repository, and as many blobs.
+fn first_unused(view: &View, repository: &RepositoryName, limit: usize) -> Result<Vec<Unused>, Error> {
+    let mut unused = view.unused_in(ReferenceKind::Manifest, repository, limit)?;
+    unused.extend(view.unused_in(ReferenceKind::Blob, repository, limit)?);
+    Ok(unused)
+}
+
+fn in_bin(view: &View, repository: &RepositoryName, content: Vec<Unused>) -> Result<BTreeSet<Digest>, Error> {
+    let mut digests = BTreeSet::new();
+    for Unused { digest, .. } in content {
+        if view.bin().has_entry(repository, &digest)? {
+            digests.insert(digest);
+        }
+    }
+    Ok(digests)
 }
 
 /// The blobs of an image and of its platforms, with their sizes. Blobs that a tagged image references are left out.

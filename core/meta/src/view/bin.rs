@@ -1,5 +1,6 @@
 //! Reads the recycle bin: deleted content that can still be restored.
 
+use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, RepositoryName, Tag};
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +8,7 @@ use super::View;
 use crate::bin::{BinContent, BinEntry, blob_prefix, entries_prefix, text_key};
 use crate::error::LedgerError;
 use crate::row_kind::RowKind;
-use crate::rows;
+use crate::rows::{self, key};
 use crate::tables::Table;
 
 /// Selects the repositories whose bin entries are read.
@@ -54,6 +55,41 @@ impl BinView<'_> {
         // The bin is stored in the accounts table, which also holds rows other than accounts.
         let rows = self.0.accounts(&prefix, after, limit)?;
         Ok(rows.iter().map(|(_, value)| BinEntry::decode(value.as_bytes())).collect::<Result<_, _>>()?)
+    }
+
+    /// Whether a repository has an entry for a manifest or blob.
+    pub fn has_entry(self, repository: &RepositoryName, digest: &Digest) -> Result<bool, LedgerError> {
+        Ok(rows::any_with(self.0.tables(), Table::Accounts, entries_prefix(repository, digest).as_bytes())?)
+    }
+
+    /// The next repository that has both entries in the bin and [unused content](View::unused). Each of the two sorted
+    /// lists skips ahead in the other, so neither is read.
+    pub fn next_with_unused(
+        self,
+        after: Option<&RepositoryName>,
+    ) -> Result<Option<RepositoryName>, LedgerError> {
+        // `!` sorts after the space that ends a name in a key, and before all characters of names.
+        let mut from = after.map(|name| format!("{name}!")).unwrap_or_default();
+        loop {
+            let start = format!("{}{from}", RowKind::BinEntry.prefix());
+            let Some(entry) = self.entries(&BinScope::All, Some(&start), 1)?.pop() else { return Ok(None) };
+            let mut unused = Vec::new();
+            for kind in [ReferenceKind::Manifest, ReferenceKind::Blob] {
+                let prefix = [key::unused_kind(kind)];
+                let start = [&prefix[..], entry.repository.as_str().as_bytes()].concat();
+                unused.extend(self.0.page(
+                    Table::Unused,
+                    &prefix,
+                    Some(&start),
+                    1,
+                    rows::decode_unused_row,
+                )?);
+            }
+            match unused.into_iter().map(|content| content.repository).min() {
+                Some(repository) if repository != entry.repository => from = repository.to_string(),
+                found => return Ok(found),
+            }
+        }
     }
 
     /// The media type and the text of a deleted manifest.
