@@ -37,6 +37,8 @@ mod limits;
 #[cfg(test)]
 mod listing;
 #[cfg(test)]
+mod long_lists;
+#[cfg(test)]
 mod losses;
 #[cfg(test)]
 mod metrics;

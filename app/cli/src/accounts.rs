@@ -7,13 +7,38 @@ pub(crate) mod token;
 pub(crate) mod user;
 
 use dockless_config::failure::Failure;
-use dockless_rest::accounts::{Changed, RemovedAccount, Tokens};
+use dockless_rest::accounts::{Changed, RemovedAccount};
 use dockless_rest::declaration::NoBody;
-use dockless_rest::operations as op;
 use dockless_rest::operations::{Request, Typed};
 
 use crate::NodeArgs;
-use crate::terminal::output;
+use crate::admin_client::Received;
+use crate::admin_client::pages::{PAGE_ITEMS, Paged, Pages};
+use crate::terminal::output::{self, JsonList, Table};
+
+/// Prints the list in the field `key` of a response: as JSON, or as a table to which `add_rows` adds each page.
+async fn list<O: Typed<Body = NoBody, Answer: Paged>>(
+    node: &NodeArgs,
+    request: Request<O>,
+    key: &'static str,
+    titles: &[&str],
+    add_rows: fn(&mut Table, &O::Answer),
+) -> Result<(), Failure> {
+    let mut client = node.connect().await?;
+    let mut pages = Pages::of(request.with("n", PAGE_ITEMS));
+    let (mut json, mut table) = (JsonList::new(key), Table::new(titles));
+    let mut last = None;
+    while let Some(page) = pages.next_as::<Received<O::Answer>>(&mut client).await? {
+        if node.json {
+            json.extend(page.items(key))?;
+        } else {
+            add_rows(&mut table, &page);
+            table.print_if_long()?;
+        }
+        last = Some(page);
+    }
+    if node.json { json.finish(&last) } else { output::text(&table.render()) }
+}
 
 /// Sends a change of accounts, and prints the line `done` or the response.
 pub(crate) async fn change<O: Typed<Answer = Changed>>(
@@ -33,10 +58,9 @@ fn print_change(node: &NodeArgs, answer: &Changed, done: &str) -> Result<(), Fai
 
 /// The tokens and robots of a user or organisation in words, for a question.
 async fn tokens_of(node: &NodeArgs, owner: &str) -> Result<String, Failure> {
-    let mut all: Tokens = node.connect().await?.ask(op::ListTokens::at()).await?;
-    all.tokens.retain(|token| token.owner == owner);
-    let robots = all.tokens.iter().filter(|token| token.robot).count() as u64;
-    let tokens = all.tokens.len() as u64 - robots;
+    let all = node.connect().await?.tokens(|token| token.owner == owner).await?;
+    let robots = all.iter().filter(|token| token.robot).count() as u64;
+    let tokens = all.len() as u64 - robots;
     let robots = output::count(robots, "robot");
     Ok(if tokens == 0 { robots } else { format!("{} and {robots}", output::count(tokens, "token")) })
 }

@@ -8,6 +8,7 @@ pub(crate) mod host;
 pub(crate) mod jobs;
 pub(crate) mod logins;
 pub(crate) mod missing;
+pub(crate) mod pages;
 pub(crate) mod registry;
 pub(crate) mod remote;
 

@@ -23,6 +23,7 @@ mod without_effect;
 mod workload;
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
@@ -335,10 +336,21 @@ impl Accounts {
 
     /// The users: all for an administrator, else only the caller.
     pub async fn users(&self, caller: &Caller) -> Result<Vec<(String, User)>> {
+        self.users_after(caller, "", usize::MAX).await
+    }
+
+    /// At most `limit` of [`Accounts::users`], from behind `after`.
+    pub async fn users_after(
+        &self,
+        caller: &Caller,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<(String, User)>> {
         let directory = self.try_current().await?;
         let is_visible =
             |name: &str| caller.is_administrator() || (caller.user() == Some(name) && !caller.has_token());
-        let users = directory.users.iter().filter(|(name, _)| is_visible(name));
+        let users =
+            directory.users.range::<str, _>(behind(after)).filter(|(name, _)| is_visible(name)).take(limit);
         Ok(users.map(|(name, user)| (name.clone(), user.clone())).collect())
     }
 
@@ -484,6 +496,16 @@ impl Accounts {
 
     /// The organisations: all for an administrator, else those of the caller.
     pub async fn organisations(&self, caller: &Caller) -> Result<Vec<(String, Organisation)>> {
+        self.organisations_after(caller, "", usize::MAX).await
+    }
+
+    /// At most `limit` of [`Accounts::organisations`], from behind `after`.
+    pub async fn organisations_after(
+        &self,
+        caller: &Caller,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<(String, Organisation)>> {
         let directory = self.try_current().await?;
         let user = caller.user().and_then(|name| directory.user(name));
         let groups = user.map(|user| (self.groups_of(user), Case::of(user)));
@@ -492,8 +514,11 @@ impl Accounts {
                 || groups.is_some_and(|(groups, case)| organisation.teams_of(groups, case).next().is_some());
             caller.is_administrator() || (is_member && !caller.is_limited())
         };
-        let organisations =
-            directory.organisations.iter().filter(|(_, organisation)| is_visible(organisation));
+        let organisations = directory
+            .organisations
+            .range::<str, _>(behind(after))
+            .filter(|(_, organisation)| is_visible(organisation))
+            .take(limit);
         Ok(organisations.map(|(name, organisation)| (name.clone(), organisation.clone())).collect())
     }
 
@@ -705,9 +730,23 @@ impl Accounts {
     /// These are the caller's own tokens, and the robots that belong to, or have grants in, a namespace that the caller
     /// owns. An administrator gets all tokens.
     pub async fn tokens(&self, caller: &Caller) -> Result<Vec<(String, Token)>> {
+        self.tokens_after(caller, "", usize::MAX).await
+    }
+
+    /// At most `limit` of [`Accounts::tokens`], from behind `after`.
+    pub async fn tokens_after(
+        &self,
+        caller: &Caller,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<(String, Token)>> {
         let directory = self.try_current().await?;
         let is_visible = |token: &Token| may_revoke(&directory, caller, token);
-        let tokens = directory.tokens.iter().filter(|(_, token)| is_visible(&token.record));
+        let tokens = directory
+            .tokens
+            .range::<str, _>(behind(after))
+            .filter(|(_, token)| is_visible(&token.record))
+            .take(limit);
         Ok(tokens.map(|(id, token)| (id.clone(), token.record.clone())).collect())
     }
 
@@ -829,10 +868,20 @@ impl Accounts {
 
     /// The patterns of public repositories that the caller may change.
     pub async fn public(&self, caller: &Caller) -> Result<Vec<String>> {
+        self.public_after(caller, "", usize::MAX).await
+    }
+
+    /// At most `limit` of [`Accounts::public`], from behind `after`.
+    pub async fn public_after(&self, caller: &Caller, after: &str, limit: usize) -> Result<Vec<String>> {
         let directory = self.try_current().await?;
-        let keys = directory.rows.rows.keys().filter_map(|key| key.strip_prefix(PUBLIC));
+        let after = format!("{PUBLIC}{after}");
+        let keys = directory
+            .rows
+            .rows
+            .range::<str, _>(behind(&after))
+            .map_while(|(key, _)| key.strip_prefix(PUBLIC));
         let managed = keys.filter(|pattern| require_owner(&directory, caller, namespace_of(pattern)).is_ok());
-        Ok(managed.map(str::to_owned).collect())
+        Ok(managed.take(limit).map(str::to_owned).collect())
     }
 
     /// Makes the repositories that match a pattern public, so that everybody may list and pull them, or undoes that.
@@ -1137,4 +1186,9 @@ pub(crate) fn delete_tokens(
     let (selected, derived): (Vec<_>, Vec<_>) = affected.partition(|(_, token)| is_selected(&token.record));
     let all = selected.iter().chain(derived.iter().take(DERIVED_DELETED_MAX));
     all.map(|(id, _)| (format!("{TOKEN}{id}"), None)).collect()
+}
+
+/// The keys that sort after `key`.
+fn behind(key: &str) -> (Bound<&str>, Bound<&str>) {
+    (Bound::Excluded(key), Bound::Unbounded)
 }

@@ -49,6 +49,7 @@ pub struct ScanResults {
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) classifier: Arc<Classifier>,
+    pub(crate) tables: record::ParsedTables,
 }
 
 /// A scan, and the repositories to which it applies.

@@ -23,6 +23,7 @@ use crate::pull_counts::PullCounts;
 use crate::pulls::Pulls;
 use crate::reader::Reader;
 use crate::resolver::Resolver;
+use crate::scans::record::ParsedTables;
 use crate::scans::{ScanResults, ScanScope};
 use crate::stored::Stored;
 use crate::stored::name_cache::NameCache;
@@ -128,6 +129,7 @@ impl Views {
         let classifier = Arc::new(Classifier::new(reader.clone()));
         let scans = Arc::new(ScanResults {
             scopes: shared.scans.clone(),
+            tables: ParsedTables::default(),
             local: local.clone(),
             fetcher: fetcher.clone(),
             jobs: jobs.clone(),

@@ -7,6 +7,7 @@
 
 mod entries;
 mod members;
+mod pages;
 mod restore;
 
 use std::collections::BTreeSet;
@@ -25,6 +26,8 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 
 use self::entries::{Entries, restore_times};
 pub(crate) use self::members::BinMembers;
+pub use self::pages::BinCursor;
+pub(crate) use self::pages::SortedLists;
 pub use self::restore::Restored;
 use crate::push::Pusher;
 use crate::retention::RetentionRules;
@@ -97,6 +100,7 @@ pub struct Bin {
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) members: Arc<BinMembers>,
     pub(crate) authors: Arc<Authors>,
+    pub(crate) sorted: SortedLists,
     pub(crate) pusher: Arc<Pusher>,
     pub(crate) retention: Arc<RetentionRules>,
 }
@@ -198,10 +202,10 @@ impl Bin {
         scope: &BinScope,
         is_visible: &(dyn Fn(&RepositoryName) -> bool + Sync),
     ) -> Result<(Entries, Vec<String>), Error> {
-        let (mut all, missing) = self.members.entries(scope).await?;
+        let (mut all, missing) = self.members.entries(scope, is_visible).await?;
         let mut repositories = BTreeSet::from_iter(all.iter().map(|entry| entry.repository.clone()));
         // Mirrored repositories are left out: a mirror deletes only cached copies.
-        repositories.retain(|name| is_visible(name) && !self.fetcher.sources.is_mirrored(name));
+        repositories.retain(|name| !self.fetcher.sources.is_mirrored(name));
         all.retain(|entry| repositories.contains(&entry.repository));
         // Fetch the latest tag and manifest changes, so that `is_restored` sees restores on other members.
         let refreshing = repositories.iter().map(|name| self.fetcher.names.look_up_tags(name).boxed());

@@ -51,7 +51,7 @@ mod tests;
 
 pub use accounts::LedgerAccounts;
 pub use delete::{Deleter, Removed};
-pub use deleted::{Bin, BinContents, DeletedImage, Deletions, Purged, Restored};
+pub use deleted::{Bin, BinContents, BinCursor, DeletedImage, Deletions, Purged, Restored};
 pub use gate::decrypted::{DECRYPTED_PREFIX, Decrypted};
 pub use gate::{Gate, Meaning, MemberRegistry, ReadBack, Renamed};
 pub use immutable::conflicts::TagConflict;

@@ -23,7 +23,7 @@ use dockless_store::BlobStore;
 
 use crate::decryption::DecryptionCache;
 use crate::delete::Deleter;
-use crate::deleted::{Bin, BinMembers};
+use crate::deleted::{Bin, BinMembers, SortedLists};
 use crate::layer_source::LayerSources;
 use crate::layers::Indexer;
 use crate::policy::TrustPolicy;
@@ -195,6 +195,7 @@ impl Registry {
             local: local.clone(),
             fetcher: fetcher.clone(),
             members: Arc::new(members),
+            sorted: SortedLists::default(),
             authors: views.shared.authors.clone(),
             pusher: pusher.clone(),
             retention: retention.clone(),

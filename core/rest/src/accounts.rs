@@ -25,6 +25,9 @@ pub struct CurrentUser {
 pub struct Users {
     /// Sorted by name.
     pub users: Vec<UserRow>,
+    /// If the list continues, the `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// A user without the password.
@@ -97,6 +100,9 @@ pub struct NewIdentity {
 pub struct Organisations {
     /// Sorted by name.
     pub organisations: Vec<OrganisationRow>,
+    /// If the list continues, the `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// An organisation.
@@ -149,6 +155,9 @@ pub struct NewTeam {
 pub struct Tokens {
     /// Without their secrets.
     pub tokens: Vec<TokenRow>,
+    /// If the list continues, the `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// A token without its secret.
@@ -257,6 +266,9 @@ pub struct Issuer {
 pub struct PublicRepositories {
     /// Names and patterns.
     pub repositories: Vec<String>,
+    /// If the list continues, the `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// A request to make repositories public, or private again.

@@ -28,6 +28,10 @@ const N: Parameter = Parameter {
     kind: "integer",
     ..text("n", "The maximum number of items on the page; 1,000 if it is missing or larger")
 };
+const N_OR_ALL: Parameter = Parameter {
+    kind: "integer",
+    ..text("n", "The maximum number of items on the page, at most 1,000; the whole list if it is missing")
+};
 const AFTER: Parameter = text("after", "The `next` of the previous page");
 const PATH: Parameter = text("path", "A path in the image; links are followed within it");
 const ARCHITECTURE: Parameter =
@@ -337,7 +341,7 @@ operations! {
 
     /// List the users: all for an administrator, else the caller
     ListUsers() = Get "/users", Login;
-        NoBody => accounts::Users;
+        [N_OR_ALL, AFTER] NoBody => accounts::Users;
 
     /// Add a user, as an administrator
     AddUser() = Post "/users", Login;
@@ -361,7 +365,7 @@ operations! {
 
     /// List the organisations of the caller with their members and teams
     ListOrganisations() = Get "/organisations", Login;
-        NoBody => accounts::Organisations;
+        [N_OR_ALL, AFTER] NoBody => accounts::Organisations;
 
     /// Add an organisation, as an administrator
     AddOrganisation() = Post "/organisations", Login;
@@ -414,7 +418,7 @@ operations! {
 
     /// List the tokens of the caller and of the organisations that the caller owns
     ListTokens() = Get "/tokens", Login;
-        NoBody => accounts::Tokens;
+        [N_OR_ALL, AFTER] NoBody => accounts::Tokens;
 
     /// Make a personal token or a robot. Only this answer has the secret
     AddToken() = Post "/tokens", Login;
@@ -434,7 +438,7 @@ operations! {
 
     /// List the patterns of public repositories that the caller may change
     ListPublic() = Get "/public", Login;
-        NoBody => accounts::PublicRepositories;
+        [N_OR_ALL, AFTER] NoBody => accounts::PublicRepositories;
 
     /// Make repositories public, or private again
     SetPublic() = Post "/public", Login;

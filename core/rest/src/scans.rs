@@ -78,9 +78,11 @@ pub struct Vulnerable {
 }
 
 impl Vulnerable {
-    /// Adds the next page.
-    pub fn append(&mut self, page: Self) {
-        self.findings.extend(page.findings);
+    /// The first line of the CSV.
+    pub const CSV_HEADER: &str = "repository,tags,digest,platform,id,severity,package,installed,fixed\r\n";
+
+    /// Adds all of the next page but its findings.
+    pub fn add_totals(&mut self, page: Self) {
         self.searched += page.searched;
         self.unscanned += page.unscanned;
         self.next = page.next;
@@ -91,9 +93,9 @@ impl Vulnerable {
         }
     }
 
-    /// The findings as CSV (RFC 4180).
-    pub fn to_csv(&self) -> String {
-        let mut text = "repository,tags,digest,platform,id,severity,package,installed,fixed\r\n".to_owned();
+    /// The findings as rows of CSV (RFC 4180).
+    pub fn csv_rows(&self) -> String {
+        let mut text = String::new();
         for Finding { repository, tags, digest, platform, vulnerability } in &self.findings {
             let tags = Vec::from_iter(tags.iter().map(Tag::as_str)).join(" ");
             let cells = [
@@ -125,7 +127,7 @@ fn csv_cell(text: &str) -> String {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     pub repository: RepositoryName,
-    /// All tags of the image.
+    /// The tags of the image. Above 10,000 tags, the finding is repeated for the rest.
     pub tags: Vec<Tag>,
     /// The manifest that they name.
     pub digest: Digest,

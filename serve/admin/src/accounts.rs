@@ -18,7 +18,7 @@ use dockless_rest::operations::{self as op, Operation};
 use dockless_rest::route::Route;
 use http::{Response, StatusCode};
 
-use super::{Node, json, last_use, own_rules, read};
+use super::{Node, json, last_use, own_rules, page, read};
 
 fn user_row(accounts: &Accounts, name: String, user: User, times: &UseTimes) -> UserRow {
     let last_used_ms = times.users.get(&name).copied();
@@ -68,6 +68,10 @@ pub(super) async fn list(
     route: &Route,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let (accounts, caller) = (accounts(node)?, &call.caller);
+    let (n, after) = page(&call.query)?;
+    let n = if call.query.page_size()?.is_some() { n.max(1) } else { usize::MAX };
+    // One more item shows whether the list continues.
+    let (after, limit) = (after.unwrap_or_default(), n.saturating_add(1));
     match route.operation {
         Operation::ListIssuers => {
             let issuers = call.access.issuers().map(|one| Issuer {
@@ -78,27 +82,40 @@ pub(super) async fn list(
             json::<op::ListIssuers>(&Issuers { issuers: issuers.collect() })
         }
         Operation::ListUsers => {
-            let users = accounts.users(caller).await?;
+            let (users, next) = cut(accounts.users_after(caller, after, limit).await?, n, |(name, _)| name);
             let times = last_use::of(node, &users, &[]).await;
             let users = users.into_iter().map(|(name, user)| user_row(accounts, name, user, &times));
-            json::<op::ListUsers>(&Users { users: users.collect() })
+            json::<op::ListUsers>(&Users { users: users.collect(), next })
         }
         Operation::ListOrganisations => {
-            let all = accounts.organisations(caller).await?.into_iter();
-            let all = all.map(|(name, organisation)| OrganisationRow { name, organisation });
-            json::<op::ListOrganisations>(&Organisations { organisations: all.collect() })
+            let (all, next) =
+                cut(accounts.organisations_after(caller, after, limit).await?, n, |(name, _)| name);
+            let all = all.into_iter().map(|(name, organisation)| OrganisationRow { name, organisation });
+            json::<op::ListOrganisations>(&Organisations { organisations: all.collect(), next })
         }
         Operation::ListTokens => {
-            let tokens = accounts.tokens(caller).await?;
+            let (tokens, next) = cut(accounts.tokens_after(caller, after, limit).await?, n, |(id, _)| id);
             let times = last_use::of(node, &[], &tokens).await;
             let tokens = tokens.into_iter().map(|(id, token)| token_row(id, token, &times));
-            json::<op::ListTokens>(&Tokens { tokens: tokens.collect() })
+            json::<op::ListTokens>(&Tokens { tokens: tokens.collect(), next })
         }
         Operation::ListPublic => {
-            json::<op::ListPublic>(&PublicRepositories { repositories: accounts.public(caller).await? })
+            let (repositories, next) =
+                cut(accounts.public_after(caller, after, limit).await?, n, |name| name);
+            json::<op::ListPublic>(&PublicRepositories { repositories, next })
         }
         _ => Err(ApiError::no_such_endpoint()),
     }
+}
+
+/// The first `n` items, and the key of the last one if there are more.
+fn cut<T>(mut items: Vec<T>, n: usize, key: fn(&T) -> &String) -> (Vec<T>, Option<String>) {
+    if items.len() <= n {
+        return (items, None);
+    }
+    items.truncate(n);
+    let next = items.last().map(key).cloned();
+    (items, next)
 }
 
 pub(super) async fn remove(

@@ -1,13 +1,11 @@
 //! The bin: lists deleted images, restores them, and purges them.
 
-use std::cmp::Reverse;
-
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::lists::warn_if_partial;
 use dockless_oci::{ErrorCode, Reference, RepositoryName};
-use dockless_registry::{BinScope, Deletions, Error};
+use dockless_registry::{BinCursor, BinScope, Deletions, Error};
 use dockless_rest::bin::{BinPage, DeletedImage, Purged, Restore, Restored};
 use dockless_rest::operations as op;
 use http::{Response, StatusCode};
@@ -37,29 +35,19 @@ pub(super) async fn answer_list(call: &Call<'_>) -> Result<Response<ResponseBody
 pub async fn list(call: &Call<'_>, n: usize) -> Result<BinPage, ApiError> {
     let named = call.query.get("repository").filter(|name| !name.is_empty()).map(repository).transpose()?;
     let after = page(&call.query)?.1.map(|text| {
-        let after =
-            text.split_once(' ').and_then(|(ms, name)| Some((Reverse(ms.parse().ok()?), name.to_owned())));
-        after.ok_or_else(|| {
+        BinCursor::parse(text).ok_or_else(|| {
             ApiError::bad(ErrorCode::Unsupported, "`after` must be the `next` of the previous page")
         })
     });
     let after = after.transpose()?;
     let is_visible = |name: &RepositoryName| call.registry.contents().shows_deleted(&call.caller, name);
     let (bin, scope) = (call.registry.bin(), named.map_or(BinScope::All, BinScope::Repository));
-    let mut found = bin.list(&scope, &is_visible).await?;
-    let position = |image: &dockless_registry::DeletedImage| {
-        (Reverse(image.deleted_ms), format!("{} {}", image.repository, image.reference()))
-    };
-    found.images.sort_by_cached_key(position);
-    found.images.retain(|image| after.as_ref().is_none_or(|after| position(image) > *after));
-    let has_more = found.images.len() > n;
-    found.images.truncate(n);
-    let last = if has_more { found.images.last().map(position) } else { None };
+    let (found, next) = bin.page(&scope, &is_visible, after, n).await?;
     let users = bin.deleted_by(&found.images).await?;
     let images = found.images.into_iter().zip(users);
     Ok(BinPage {
         images: images.map(|(image, deleted_by)| DeletedImage { deleted_by, ..row(image) }).collect(),
-        next: last.map(|(Reverse(deleted_ms), name)| format!("{deleted_ms} {name}")),
+        next,
         missing: shown(call, found.missing),
     })
 }

@@ -1,5 +1,7 @@
 //! The scans of an image: their states, the report of one, and requests for new ones.
 
+use std::sync::Arc;
+
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
@@ -61,16 +63,18 @@ async fn report(
         .map_or(Ok(0), str::parse)
         .map_err(|_| wrong("`after` must be the `next` of the previous page"))?;
     let sought = given("q").unwrap_or_default().to_lowercase();
-    let mut found = match &scan.result {
+    let all = match &scan.result {
         Some(result) => call.registry.scans().vulnerabilities(&context.repository, result).await?,
-        None => Vec::new(),
+        None => Arc::default(),
     };
-    found.retain(|one| {
+    let matching = all.iter().filter(|one| {
         let mut names = one.aliases.iter().chain([&one.id, &one.package]);
-        one.severity >= lowest && names.any(|name| name.to_lowercase().contains(&sought))
+        one.severity >= lowest
+            && (sought.is_empty() || names.any(|name| name.to_lowercase().contains(&sought)))
     });
-    let end = skipped.saturating_add(n.max(1));
-    let next = (found.len() > end).then(|| end.to_string());
+    let mut rest = matching.skip(skipped);
+    let found = Vec::from_iter(rest.by_ref().take(n.max(1)).cloned());
+    let next = rest.next().map(|_| (skipped + found.len()).to_string());
     let rules = call.registry.policy().policy_rules(&context.repository);
     let now_ms = call.runtime.clock.unix_ms();
     let row = |vulnerability| VulnerabilityRow {
@@ -80,7 +84,7 @@ async fn report(
             .any(|policy| policy.refuses(&vulnerability, now_ms)),
         vulnerability,
     };
-    let vulnerabilities = found.into_iter().take(end).skip(skipped).map(row).collect();
+    let vulnerabilities = found.into_iter().map(row).collect();
     // Trivy also rejects images for secrets and misconfigurations, which only its output names.
     let is_needed = |one: &&ScanResult| {
         one.vulnerabilities.as_ref().is_none_or(|found| found.is_empty() && one.outcome == ScanState::Failed)

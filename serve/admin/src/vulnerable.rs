@@ -1,8 +1,11 @@
 //! Finds a vulnerability or package in the stored scans of all tagged images that the caller may pull.
 //!
-//! There is no index: a page reads the results of one image after the other, by repository and digest, until its time is
-//! over. Its `next` is the last repository, with the last digest if that repository is not finished.
+//! There is no index: a page reads the results of one image after the other, by repository and digest, until it is full
+//! or its time is over. Its `next` is the last repository, with `@` and the last finished digest if that repository is
+//! not finished. If the page ends within an image, `/MARK/PLACE` follows: the next page begins at that place in the
+//! image with that mark. An image whose scans or number of tags have changed has another mark, and begins again.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -17,9 +20,15 @@ use dockless_runtime::BoxFuture;
 
 use crate::scans::lowest_severity;
 
-/// After this time, or with this many findings, a page ends with its current image.
+/// After this time, a page ends with its current image.
 const PAGE_TIME: Duration = Duration::from_secs(3);
+
+/// A page ends with this many findings or gaps, or with this size of its findings in JSON.
 const FINDINGS_MAX: usize = 1_000;
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The tags in one finding, at most 1.3 MB. A finding is repeated for further tags.
+const FINDING_TAGS_MAX: usize = 10_000;
 
 /// The repositories on one page.
 const REPOSITORIES_MAX: usize = 1_000;
@@ -34,6 +43,10 @@ struct Search<'a> {
     lowest: Severity,
     until: Duration,
     page: Vulnerable,
+    /// The size of the findings in JSON.
+    bytes: usize,
+    /// The mark of the image within which the previous page has ended, and the place in it.
+    resumed: Option<(&'a str, usize)>,
 }
 
 /// `GET vulnerabilities?q=&severity=`, for the page that begins `after` the `next` of another.
@@ -45,8 +58,15 @@ pub fn find<'a>(call: &'a Call<'a>, after: Option<&'a str>) -> BoxFuture<'a, Res
             return Err(ApiError::bad(ErrorCode::Unsupported, message));
         }
         let until = call.runtime.clock.monotonic() + PAGE_TIME;
-        let mut search =
-            Search { call, sought, lowest: lowest_severity(call)?, until, page: Vulnerable::default() };
+        let mut search = Search {
+            call,
+            sought,
+            lowest: lowest_severity(call)?,
+            until,
+            page: Vulnerable::default(),
+            bytes: 0,
+            resumed: None,
+        };
         let after = after.filter(|after| !after.is_empty());
         let last = after.map(|after| after.split('@').next().unwrap_or(after));
         let (found, completeness) = call
@@ -56,7 +76,10 @@ pub fn find<'a>(call: &'a Call<'a>, after: Option<&'a str>) -> BoxFuture<'a, Res
             .await?
             .with_gap();
         search.page.gaps.extend(completeness.err().map(|error| error.to_string()));
-        if let Some((name, digest)) = after.and_then(|after| after.split_once('@')) {
+        if let Some((name, rest)) = after.and_then(|after| after.split_once('@')) {
+            let mut parts = rest.split('/');
+            let digest = parts.next().unwrap_or_default();
+            search.resumed = parts.next().zip(parts.next().and_then(|count| count.parse().ok()));
             search.repository(&crate::repository(name)?, digest).await;
         }
         for name in &found.items {
@@ -70,8 +93,14 @@ pub fn find<'a>(call: &'a Call<'a>, after: Option<&'a str>) -> BoxFuture<'a, Res
 }
 
 impl Search<'_> {
+    fn has_room(&self) -> bool {
+        self.page.findings.len() < FINDINGS_MAX && self.bytes < PAGE_BYTES
+    }
+
     fn is_page_full(&self) -> bool {
-        self.page.findings.len() >= FINDINGS_MAX || self.call.runtime.clock.monotonic() >= self.until
+        !self.has_room()
+            || self.page.gaps.len() >= FINDINGS_MAX
+            || self.call.runtime.clock.monotonic() >= self.until
     }
 
     /// Searches the images whose digests come after `last`.
@@ -85,10 +114,17 @@ impl Search<'_> {
             self.page.gaps.push(format!("{name}: {error}"));
             BTreeMap::new()
         });
+        let mut finished = last;
         for (digest, tags) in images.iter().filter(|(digest, _)| digest.as_str() > last) {
-            if let Err(error) = Box::pin(self.image(name, digest, tags)).await {
-                self.page.gaps.push(format!("{name}:{}: {error}", tags[0]));
+            match Box::pin(self.image(name, digest, tags)).await {
+                Ok(None) => {}
+                Ok(Some(place)) => {
+                    self.page.next = Some(format!("{name}@{finished}/{place}"));
+                    return;
+                }
+                Err(error) => self.page.gaps.push(format!("{name}:{}: {error}", tags[0])),
             }
+            finished = digest.as_str();
             if self.is_page_full() {
                 self.page.next = Some(format!("{name}@{digest}"));
                 return;
@@ -119,46 +155,89 @@ impl Search<'_> {
         self.call.runtime.blocking("tags of a repository", read).await?
     }
 
+    /// Adds the findings of an image. Returns `MARK/PLACE` if the page has no room for all of them.
     async fn image(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,
         tags: &[Tag],
-    ) -> Result<(), Error> {
+    ) -> Result<Option<String>, Error> {
         let (scans, context) = (self.call.registry.scans(), self.call.context(repository));
         let summary = scans.current_scan_summary(&context, digest).await?;
         // Charts and other artifacts are never scanned.
         if summary.scans.is_empty() && scans.runnable_images(&context, digest).await?.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        let (mut listed, mut seen) = (BTreeSet::new(), BTreeSet::new());
+        let tables = summary.scans.iter().filter_map(|row| row.result.as_ref()?.table.as_ref());
+        let tables = String::from_iter(tables.map(Digest::hex));
+        let mark = Digest::sha256(format!("{repository} {digest} {} {tables}", tags.len()).as_bytes());
+        let start = match self.resumed {
+            Some((resumed, place)) if resumed == mark.hex() => place,
+            _ => 0,
+        };
+        let mut lists = Vec::new();
         for row in &summary.scans {
-            let Some(result) = row.result.as_ref().filter(|result| result.vulnerabilities.is_some()) else {
-                continue;
-            };
-            listed.insert(&row.digest);
-            for vulnerability in scans.vulnerabilities(repository, result).await? {
-                let Vulnerability { id, package, installed, .. } = &vulnerability;
-                // Two scanners report the same finding.
-                if self.matches(&vulnerability)
-                    && seen.insert((&row.digest, id.clone(), package.clone(), installed.clone()))
+            if let Some(result) = row.result.as_ref().filter(|result| result.vulnerabilities.is_some()) {
+                lists.push((row, result));
+            }
+        }
+        // Each entry of the lists has one place for each part of the tags.
+        let parts = tags.len().div_ceil(FINDING_TAGS_MAX);
+        let mut entries_before = 0;
+        for (number, (row, result)) in lists.iter().enumerate() {
+            let list = scans.vulnerabilities(repository, result).await?;
+            // Two scanners report the same finding.
+            let mut earlier = Vec::new();
+            for (_, result) in lists[..number].iter().filter(|(other, _)| other.digest == row.digest) {
+                earlier.push(scans.vulnerabilities(repository, result).await?);
+            }
+            let skipped = (start / parts).saturating_sub(entries_before);
+            for (at, vulnerability) in list.iter().enumerate().skip(skipped) {
+                if !self.matches(vulnerability)
+                    || self.is_found_in(&list[..at], vulnerability)
+                    || earlier.iter().any(|other| self.is_found_in(other, vulnerability))
                 {
-                    self.page.findings.push(Finding {
+                    continue;
+                }
+                let places = ((entries_before + at) * parts..).zip(tags.chunks(FINDING_TAGS_MAX));
+                for (place, tags) in places.filter(|(place, _)| *place >= start) {
+                    if !self.has_room() {
+                        return Ok(Some(format!("{}/{place}", mark.hex())));
+                    }
+                    self.add(Finding {
                         repository: repository.clone(),
                         tags: tags.to_vec(),
                         digest: digest.clone(),
                         platform: row.platform.clone(),
-                        vulnerability,
+                        vulnerability: vulnerability.clone(),
                     });
                 }
             }
+            entries_before += list.len();
         }
+        let listed = BTreeSet::from_iter(lists.iter().map(|(row, _)| &row.digest));
         if !listed.is_empty() && summary.scans.iter().all(|row| listed.contains(&row.digest)) {
             self.page.searched += 1;
         } else {
             self.page.unscanned += 1;
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Whether a list has a match with the same id, package and version. Lists are sorted by these within each severity.
+    fn is_found_in(&self, list: &[Vulnerability], one: &Vulnerability) -> bool {
+        Severity::ALL.into_iter().any(|severity| {
+            let sought = (Reverse(severity), &one.id, &one.package, &one.installed);
+            let found = list.binary_search_by_key(&sought, |other| {
+                (Reverse(other.severity), &other.id, &other.package, &other.installed)
+            });
+            found.is_ok_and(|at| self.matches(&list[at]))
+        })
+    }
+
+    fn add(&mut self, finding: Finding) {
+        self.bytes += serde_json::to_vec(&finding).map_or(0, |json| json.len());
+        self.page.findings.push(finding);
     }
 
     /// An id must be whole, or `CVE-2024-309` would find `CVE-2024-3094`.

@@ -7,6 +7,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::error::ApiError;
 use dockless_common::readable::count;
 use dockless_common::reply;
+use dockless_common::visible::{Form, escaped};
 use dockless_registry::Error;
 use dockless_registry::scans::offered_scans;
 use dockless_rest::operations as op;
@@ -25,8 +26,8 @@ const ID_PREFIXES: [&str; 2] = ["CVE-", "GHSA-"];
 /// How long a file may take. Browsers and proxies give up after a minute.
 const FILE_TIME_MAX: Duration = Duration::from_secs(45);
 
-/// The findings in a file, some 50 MB in memory.
-const FILE_FINDINGS_MAX: usize = 100_000;
+/// The size of a file, which is held in memory.
+const FILE_BYTES_MAX: usize = 50 << 20;
 
 pub(super) fn path(sought: &str) -> String {
     with_query(PATH, &[("q", sought)])
@@ -115,17 +116,24 @@ async fn file(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let clock = &visit.call.runtime.clock;
     let until = clock.monotonic() + FILE_TIME_MAX;
     let mut all = find(&visit.call, None).await?;
+    let mut csv = Vulnerable::CSV_HEADER.to_owned() + &all.csv_rows();
     while let Some(after) = all.next.take() {
-        if clock.monotonic() > until || all.findings.len() > FILE_FINDINGS_MAX {
+        if clock.monotonic() > until || csv.len() > FILE_BYTES_MAX {
             let why = "the list is too long for a browser: run `dockless vulnerable --csv`";
             return Err(Error::Unavailable(why.to_owned()).into());
         }
-        all.append(find(&visit.call, Some(&after)).await?);
+        let page = find(&visit.call, Some(&after)).await?;
+        csv.push_str(&page.csv_rows());
+        all.add_totals(page);
     }
     if let Some(gap) = all.gaps.first() {
         return Err(Error::Unavailable(format!("not all images could be searched: {gap}")).into());
     }
-    let mut response = reply::content(StatusCode::OK, "text/csv; charset=utf-8", all.to_csv().into());
+    let mut response = reply::content(
+        StatusCode::OK,
+        "text/csv; charset=utf-8",
+        escaped(&csv, Form::Lines).into_owned().into(),
+    );
     reply::set(
         response.headers_mut(),
         header::CONTENT_DISPOSITION,

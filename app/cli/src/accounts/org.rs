@@ -12,7 +12,7 @@ use dockless_rest::operations as op;
 
 use super::token::GrantArg;
 use crate::NodeArgs;
-use crate::admin_client::{Received, addresses};
+use crate::admin_client::addresses;
 use crate::terminal;
 use crate::terminal::output::{self, Table};
 
@@ -100,9 +100,8 @@ impl Org {
         match &self.action {
             Action::Rule(rule) => Box::pin(rule.run()).await,
             Action::Ls(node) => {
-                let answer: Received<Organisations> =
-                    node.connect().await?.ask(op::ListOrganisations::at()).await?;
-                if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
+                let titles = &["ORGANISATION", "TEAM", "MEMBERS", "MAY"];
+                super::list(node, op::ListOrganisations::at(), "organisations", titles, add_rows).await
             }
             Action::Add(Add { name, owner, take_over, node }) => {
                 let body =
@@ -154,8 +153,7 @@ async fn find(node: &NodeArgs, name: &str) -> Result<Option<Organisation>, Failu
     Ok(rows.find(|row| row.name == name).map(|row| row.organisation))
 }
 
-fn table(answer: &Organisations) -> Table {
-    let mut table = Table::new(&["ORGANISATION", "TEAM", "MEMBERS", "MAY"]);
+fn add_rows(table: &mut Table, answer: &Organisations) {
     for OrganisationRow { name, organisation } in &answer.organisations {
         let members = organisation.members.iter().map(|(member, role)| match role {
             Role::Owner => format!("{member} (owner)"),
@@ -169,5 +167,4 @@ fn table(answer: &Organisations) -> Table {
             table.row(vec![name.clone(), team_name.clone(), members, GrantArg::list(&team.grants)]);
         }
     }
-    table
 }

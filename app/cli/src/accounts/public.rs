@@ -8,7 +8,8 @@ use dockless_rest::accounts::{NewVisibility, PublicRepositories};
 use dockless_rest::operations as op;
 
 use crate::NodeArgs;
-use crate::terminal::output;
+use crate::admin_client::pages::{PAGE_ITEMS, Pages};
+use crate::terminal::output::{self, JsonList};
 
 /// `dockless public`.
 #[derive(Args)]
@@ -45,11 +46,7 @@ impl Public {
     /// Sends the request and prints the result.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (Named { repositories, node }, public) = match &self.action {
-            Action::Ls(node) => {
-                let answer: PublicRepositories = node.connect().await?.ask(op::ListPublic::at()).await?;
-                let text: String = answer.repositories.iter().map(|name| format!("{name}\n")).collect();
-                return if node.json { output::json(&answer) } else { output::text(&text) };
-            }
+            Action::Ls(node) => return list(node).await,
             Action::Add(named) => (named, true),
             Action::Rm(named) => (named, false),
         };
@@ -62,4 +59,18 @@ impl Public {
         )
         .await
     }
+}
+
+async fn list(node: &NodeArgs) -> Result<(), Failure> {
+    let mut client = node.connect().await?;
+    let mut pages = Pages::of(op::ListPublic::at().with("n", PAGE_ITEMS));
+    let mut json = JsonList::new("repositories");
+    while let Some(page) = pages.next(&mut client).await? {
+        if node.json {
+            json.extend(page.repositories)?;
+        } else {
+            output::text(&String::from_iter(page.repositories.into_iter().map(|name| name + "\n")))?;
+        }
+    }
+    if node.json { json.finish(&PublicRepositories { repositories: Vec::new(), next: None }) } else { Ok(()) }
 }

@@ -173,8 +173,8 @@ impl Token {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Ls(node) => {
-                let answer: Received<Tokens> = node.connect().await?.ask(op::ListTokens::at()).await?;
-                if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
+                let titles = &["ID", "USER", "NAME", "EXPIRES", "LAST USE", "MAY"];
+                super::list(node, op::ListTokens::at(), "tokens", titles, add_rows).await
             }
             Action::Issuers(node) => {
                 let answer: Received<Issuers> = node.connect().await?.ask(op::ListIssuers::at()).await?;
@@ -196,8 +196,8 @@ impl Rm {
     async fn run(&self) -> Result<(), Failure> {
         let Self { id, node, .. } = self;
         if terminal::will_ask(self.yes) {
-            let all: Tokens = node.connect().await?.ask(op::ListTokens::at()).await?;
-            if let Some(robot) = all.tokens.iter().find(|token| token.id == *id && token.robot) {
+            let robots = node.connect().await?.tokens(|token| token.id == *id && token.robot).await?;
+            if let Some(robot) = robots.first() {
                 let question =
                     format!("Delete the robot {} ({})?", robot.user, GrantArg::list(&robot.grants));
                 terminal::ask_if_possible(&question, self.yes)?;
@@ -302,9 +302,8 @@ fn read_key(path: &Path) -> Result<String, Failure> {
     Ok(line)
 }
 
-fn table(answer: &Tokens) -> Table {
+fn add_rows(table: &mut Table, answer: &Tokens) {
     let now_ms = Runtime::real().clock.unix_ms();
-    let mut table = Table::new(&["ID", "USER", "NAME", "EXPIRES", "LAST USE", "MAY"]);
     for TokenRow { id, user, name, grants, expires_ms, workload, last_used_ms, .. } in
         answer.tokens.iter().cloned()
     {
@@ -320,5 +319,4 @@ fn table(answer: &Tokens) -> Table {
         let grants = if grants.is_empty() { "all that the user may".to_owned() } else { grants };
         table.row(vec![id, user, name, expires, accounts::last_use(last_used_ms), grants]);
     }
-    table
 }

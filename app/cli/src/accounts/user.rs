@@ -13,7 +13,7 @@ use dockless_runtime::entropy::hex_id;
 use serde_json::json;
 
 use crate::NodeArgs;
-use crate::admin_client::{Received, addresses};
+use crate::admin_client::addresses;
 use crate::terminal;
 use crate::terminal::output::{self, Table};
 
@@ -185,8 +185,8 @@ impl User {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         match &self.action {
             Action::Ls(node) => {
-                let answer: Received<Users> = node.connect().await?.ask(op::ListUsers::at()).await?;
-                if node.json { output::json(&answer) } else { output::text(&table(&answer).render()) }
+                let titles = &["USER", "SINCE", "LAST USE", "RIGHTS"];
+                super::list(node, op::ListUsers::at(), "users", titles, add_rows).await
             }
             Action::Add(Add { name, administrator, openid: true, take_over, node, .. }) => {
                 let body = NewUser {
@@ -241,8 +241,7 @@ impl User {
     }
 }
 
-fn table(answer: &Users) -> Table {
-    let mut table = Table::new(&["USER", "SINCE", "LAST USE", "RIGHTS"]);
+fn add_rows(table: &mut Table, answer: &Users) {
     for user in &answer.users {
         let state = match (user.disabled, user.administrator) {
             (true, _) => "disabled",
@@ -258,5 +257,4 @@ fn table(answer: &Users) -> Table {
             state.to_owned(),
         ]);
     }
-    table
 }

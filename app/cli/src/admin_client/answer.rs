@@ -1,26 +1,31 @@
-//! Responses as the node sent them, and reading lists page by page.
+//! Responses as the node sent them, and whole lists.
 
 use std::ops::Deref;
 
 use dockless_config::failure::Failure;
 use dockless_oci::RepositoryName;
+use dockless_rest::accounts::TokenRow;
 use dockless_rest::operations as op;
-use dockless_rest::operations::Request;
-use dockless_rest::repositories::{Repositories, RepositoryRow, TagRow, Tags, Totals, Usage};
+use dockless_rest::repositories::{RepositoryRow, TagRow, Totals, Usage};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use super::AdminClient;
-
-/// The number of items in a page.
-const PAGE_ITEMS: usize = 1000;
+use super::pages::{PAGE_ITEMS, Pages};
 
 /// A response that is serialised as the node sent it. So `--json` neither drops the fields of a later release, nor
 /// invents those that the previous one lacks.
 pub(crate) struct Received<T> {
     response: T,
     json: Value,
+}
+
+impl<T> Received<T> {
+    /// The items of the list in the field `key`.
+    pub(crate) fn items(&self, key: &str) -> &[Value] {
+        self.json[key].as_array().map_or(&[], Vec::as_slice)
+    }
 }
 
 impl<T> Deref for Received<T> {
@@ -63,34 +68,35 @@ impl AdminClient {
     }
 
     async fn repositories_in(&mut self, scope: &str) -> Result<Vec<RepositoryRow>, Failure> {
-        let (mut all, mut after) = (Vec::new(), String::new());
-        loop {
-            let request = op::ListRepositories::at().with("scope", scope).with("n", PAGE_ITEMS);
-            let page: Repositories = self.ask(request.with("after", &after)).await?;
+        let mut pages = Pages::of(op::ListRepositories::at().with("scope", scope).with("n", PAGE_ITEMS));
+        let mut all = Vec::new();
+        while let Some(page) = pages.next(self).await? {
             all.extend(page.repositories);
-            match page.next {
-                Some(next) => after = next,
-                None => return Ok(all),
-            }
         }
+        Ok(all)
     }
 
     /// All tags of a repository, sorted by name.
     pub(crate) async fn tags(&mut self, repository: &RepositoryName) -> Result<Vec<TagRow>, Failure> {
-        self.tags_by(op::ListTags::at(repository)).await
+        let mut pages = Pages::of(op::ListTags::at(repository).with("n", PAGE_ITEMS));
+        let mut all = Vec::new();
+        while let Some(page) = pages.next(self).await? {
+            all.extend(page.tags);
+        }
+        Ok(all)
     }
 
-    /// The tags of a repository that a query selects and sorts.
-    pub(crate) async fn tags_by(&mut self, request: Request<op::ListTags>) -> Result<Vec<TagRow>, Failure> {
-        let (mut all, mut after) = (Vec::new(), String::new());
-        loop {
-            let page: Tags = self.ask(request.with("n", PAGE_ITEMS).with("after", &after)).await?;
-            all.extend(page.tags);
-            match page.next {
-                Some(next) => after = next,
-                None => return Ok(all),
-            }
+    /// The tokens that `is_wanted` accepts.
+    pub(crate) async fn tokens(
+        &mut self,
+        is_wanted: impl Fn(&TokenRow) -> bool,
+    ) -> Result<Vec<TokenRow>, Failure> {
+        let mut pages = Pages::of(op::ListTokens::at().with("n", PAGE_ITEMS));
+        let mut wanted = Vec::new();
+        while let Some(page) = pages.next(self).await? {
+            wanted.extend(page.tokens.into_iter().filter(&is_wanted));
         }
+        Ok(wanted)
     }
 
     /// The contents of a repository.

@@ -13,8 +13,9 @@ use dockless_runtime::Runtime;
 
 use crate::NodeArgs;
 use crate::admin_client::AdminClient;
+use crate::admin_client::pages::Pages;
 use crate::terminal;
-use crate::terminal::output::{self, Table};
+use crate::terminal::output::{self, JsonList, Table};
 
 /// `dockless bin`.
 #[derive(Args)]
@@ -94,22 +95,20 @@ impl Bin {
     }
 }
 
-/// All pages of the bin.
-async fn read(client: &mut AdminClient, repository: Option<&RepositoryName>) -> Result<BinPage, Failure> {
-    let mut all = BinPage { images: Vec::new(), next: None, missing: Vec::new() };
+/// Passes each page of the bin to `visit`. Returns the members that were not asked.
+async fn read(
+    client: &mut AdminClient,
+    repository: Option<&RepositoryName>,
+    mut visit: impl FnMut(Vec<DeletedImage>) -> Result<(), Failure>,
+) -> Result<Vec<String>, Failure> {
     let name = repository.map(RepositoryName::as_str).unwrap_or_default();
-    loop {
-        let request = op::ListBin::at().with("repository", name);
-        let page: BinPage = client.ask(request.with("after", all.next.unwrap_or_default())).await?;
-        all.images.extend(page.images);
-        all.missing.extend(page.missing);
-        all.next = page.next;
-        if all.next.is_none() {
-            all.missing.sort();
-            all.missing.dedup();
-            return Ok(all);
-        }
+    let mut pages = Pages::of(op::ListBin::at().with("repository", name));
+    let mut missing = BTreeSet::new();
+    while let Some(page) = pages.next(client).await? {
+        missing.extend(page.missing);
+        visit(page.images)?;
     }
+    Ok(Vec::from_iter(missing))
 }
 
 fn incomplete(missing: &[String]) -> Failure {
@@ -119,20 +118,31 @@ fn incomplete(missing: &[String]) -> Failure {
 impl List {
     async fn run(&self) -> Result<(), Failure> {
         let repository = self.repository.as_ref().map(Target::whole).transpose()?;
-        let listed = read(&mut self.node.connect().await?, repository).await?;
+        let now_ms = Runtime::real().clock.unix_ms();
+        let mut json = JsonList::new("images");
+        let mut table = Table::new(&["IMAGE", "DELETED", "BY", "KEPT FOR", "DELETION"]);
+        let mut is_empty = true;
+        let print = |images: Vec<DeletedImage>| {
+            is_empty &= images.is_empty();
+            if self.node.json {
+                return json.extend(images);
+            }
+            add_rows(&mut table, &images, now_ms);
+            table.print_if_long()
+        };
+        let missing = read(&mut self.node.connect().await?, repository, print).await?;
         if self.node.json {
-            output::json(&listed)?;
-        } else if !listed.images.is_empty() {
-            output::text(&table(&listed.images, Runtime::real().clock.unix_ms()))?;
-        } else if listed.missing.is_empty() {
+            json.finish(&BinPage { images: Vec::new(), next: None, missing: missing.clone() })?;
+        } else if !is_empty {
+            output::text(&table.render())?;
+        } else if missing.is_empty() {
             output::note("the bin is empty");
         }
-        if listed.missing.is_empty() { Ok(()) } else { Err(incomplete(&listed.missing)) }
+        if missing.is_empty() { Ok(()) } else { Err(incomplete(&missing)) }
     }
 }
 
-fn table(images: &[DeletedImage], now_ms: u64) -> String {
-    let mut table = Table::new(&["IMAGE", "DELETED", "BY", "KEPT FOR", "DELETION"]);
+fn add_rows(table: &mut Table, images: &[DeletedImage], now_ms: u64) {
     for image in images {
         table.row(vec![
             image.name(),
@@ -142,7 +152,6 @@ fn table(images: &[DeletedImage], now_ms: u64) -> String {
             image.deleted_ms.to_string(),
         ]);
     }
-    table.render()
 }
 
 impl Restore {
@@ -156,8 +165,13 @@ impl Restore {
         let (repositories, missing) = match &self.target {
             Some(target) => (BTreeSet::from([target.repository.clone()]), Vec::new()),
             None => {
-                let listed = read(&mut client, None).await?;
-                (listed.images.into_iter().map(|image| image.repository).collect(), listed.missing)
+                let mut repositories = BTreeSet::new();
+                let note = |images: Vec<DeletedImage>| {
+                    repositories.extend(images.into_iter().map(|image| image.repository));
+                    Ok(())
+                };
+                let missing = read(&mut client, None, note).await?;
+                (repositories, missing)
             }
         };
         let mut all = Restored::default();
@@ -236,7 +250,12 @@ impl Purge {
             let what = match reference {
                 Some(_) => self.target.to_string(),
                 None => {
-                    let count = read(&mut client, Some(repository)).await?.images.len();
+                    let mut count = 0;
+                    let add = |images: Vec<DeletedImage>| {
+                        count += images.len();
+                        Ok(())
+                    };
+                    read(&mut client, Some(repository), add).await?;
                     format!("{} of {repository}", output::count(count as u64, "deleted image"))
                 }
             };

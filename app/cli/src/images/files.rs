@@ -13,7 +13,7 @@ use dockless_rest::operations::{Request, Typed};
 use http_body_util::BodyExt as _;
 
 use crate::NodeArgs;
-use crate::terminal::output::{self, Table};
+use crate::terminal::output::{self, JsonList, Table};
 
 /// `dockless files IMAGE [PATH]`.
 #[derive(Args)]
@@ -56,8 +56,10 @@ pub(crate) struct Cat {
 impl Files {
     /// Prints the list.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let (mut client, mut image, mut files, mut after) =
-            (self.node.connect().await?, self.image.clone(), Vec::new(), String::new());
+        let (mut client, mut image, mut after) =
+            (self.node.connect().await?, self.image.clone(), String::new());
+        let mut json = JsonList::new("files");
+        let mut table = Table::new(&["MODE", "OWNER", ">SIZE", "MODIFIED", "PATH"]);
         let digest = loop {
             let request = place(op::ListFiles::at, &image, &self.path, self.architecture.as_deref());
             let request = request.with("recursive", !self.shallow).with("after", &after);
@@ -65,7 +67,13 @@ impl Files {
             let body = body.map_err(|failure| about(&self.image, failure))?;
             let page: FileList = serde_json::from_slice(&client.whole(body, 64 << 20).await?)
                 .map_err(|error| Failure::failed(format!("the node sent an invalid list: {error}")))?;
-            files.extend(page.files.into_iter().chain((page.file.kind != "directory").then_some(page.file)));
+            let files = page.files.into_iter().chain((page.file.kind != "directory").then_some(page.file));
+            if self.node.json {
+                json.extend(files)?;
+            } else {
+                files.for_each(|file| table.row(cells(file)));
+                table.print_if_long()?;
+            }
             let Some(next) = page.next else { break page.digest };
             // The tag may move meanwhile. A decrypted name has other digests.
             if !image.repository.as_str().starts_with(dockless_registry::DECRYPTED_PREFIX) {
@@ -74,21 +82,15 @@ impl Files {
             after = next;
         };
         if self.node.json {
-            return output::json(&serde_json::json!({ "digest": digest, "files": files }));
-        }
-        let mut table = Table::new(&["MODE", "OWNER", ">SIZE", "MODIFIED", "PATH"]);
-        for FileRow { path, mode, uid, gid, size, modified_ms, target, .. } in files {
-            let name = target.map_or(path.clone(), |target| format!("{path} -> {target}"));
-            table.row(vec![
-                mode,
-                format!("{uid}:{gid}"),
-                size.to_string(),
-                output::date(modified_ms),
-                output::visible(&name),
-            ]);
+            return json.finish(&serde_json::json!({ "digest": digest }));
         }
         output::text(&table.render())
     }
+}
+
+fn cells(FileRow { path, mode, uid, gid, size, modified_ms, target, .. }: FileRow) -> Vec<String> {
+    let name = target.map_or(path.clone(), |target| format!("{path} -> {target}"));
+    vec![mode, format!("{uid}:{gid}"), size.to_string(), output::date(modified_ms), name]
 }
 
 impl Cat {
@@ -98,7 +100,7 @@ impl Cat {
             return Err(Failure::usage("`cat` prints the file as it is").hint("leave out `--json`"));
         }
         let place = place(op::DownloadFile::at, &self.image, &self.path, self.architecture.as_deref());
-        let (mut client, mut out) = (self.node.connect().await?, std::io::stdout().lock());
+        let (mut client, mut out) = (self.node.connect().await?, output::content());
         let mut body =
             client.download(place, &NoBody {}).await.map_err(|failure| about(&self.image, failure))?;
         while let Some(frame) = body.frame().await {

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use clap::Args;
 use dockless_config::failure::Failure;
-use dockless_oci::target;
+use dockless_oci::{RepositoryName, target};
 use dockless_rest::node::Engines;
 use dockless_rest::nodes::{SwarmMembers, SwarmRepositories};
 use dockless_rest::operations as op;
@@ -14,7 +14,8 @@ use http::StatusCode;
 
 use crate::NodeArgs;
 use crate::admin_client::AdminClient;
-use crate::terminal::output::{self, Table};
+use crate::admin_client::pages::{PAGE_ITEMS, Pages};
+use crate::terminal::output::{self, JsonList, Table};
 
 /// `dockless ls [PREFIX]`.
 #[derive(Args)]
@@ -42,8 +43,33 @@ impl Ls {
             client.note_cache_only();
         }
         let is_remote = self.node.remote.is_some() || (is_guest && !is_cache);
-        let mut repositories =
-            if is_remote { client.repositories().await? } else { client.repositories_of_node().await? };
+        // A remote node lists the whole registry, also what only other members store.
+        let elsewhere = match (is_remote, is_guest) {
+            (true, true) => "on another member",
+            (true, false) => "not on this node",
+            (false, _) => "in an engine",
+        };
+        let mut pages = pages_in(if is_remote { "registry" } else { "node" });
+        let mut json = JsonList::new("repositories");
+        let mut table = Table::new(&["REPOSITORY", ">TAGS", ">MANIFESTS", ">BLOBS", ">SIZE"]);
+        let (mut names, mut of_engines) = (Vec::new(), HashSet::new());
+        let (mut total, mut listed) = (0, 0);
+        while let Some(Repositories { mut repositories, .. }) = pages.next(&mut client).await? {
+            total += repositories.len();
+            repositories.retain(|repository| repository.name.as_str().starts_with(prefix));
+            listed += repositories.len();
+            if !is_remote {
+                of_engines.extend(repositories.iter().filter(|row| !row.held).map(|row| row.name.clone()));
+            }
+            if self.swarm {
+                names.extend(repositories.into_iter().map(|row| row.name));
+            } else if self.node.json {
+                json.extend(repositories)?;
+            } else {
+                add_rows(&mut table, &repositories, elsewhere);
+                table.print_if_long()?;
+            }
+        }
         let more = match client.guest() {
             // A member that needs no login lists everything.
             Some(guest) if !is_cache => match guest.login_hint() {
@@ -53,10 +79,8 @@ impl Ls {
                 _ => None,
             },
             _ if is_remote || is_guest => None,
-            _ => more_in_swarm(&mut client, &repositories, prefix).await,
+            _ => more_in_swarm(&mut client, &of_engines, prefix).await,
         };
-        let others = repositories.len() as u64;
-        repositories.retain(|repository| repository.name.as_str().starts_with(prefix));
         // For a node on another machine, only administrators can list its engines.
         let engines = if is_guest { None } else { client.ask_optional(op::ListEngines::at()).await? };
         for engine in left_out(&engines.unwrap_or_default()) {
@@ -64,17 +88,16 @@ impl Ls {
         }
         more.iter().for_each(|note| output::note(note));
         if self.swarm {
-            let names = Vec::from_iter(repositories.into_iter().map(|row| row.name));
             return self.print_names(&SwarmRepositories { elsewhere: names.clone(), repositories: names });
         }
         if self.node.json {
-            return output::json(&Repositories { repositories, next: None });
+            return json.finish(&Repositories { repositories: Vec::new(), next: None });
         }
-        if repositories.is_empty() && more.is_some() {
+        if listed == 0 && more.is_some() {
             return Ok(());
         }
-        if repositories.is_empty() {
-            output::note(&match others {
+        if listed == 0 {
+            output::note(&match total {
                 0 => "no repositories yet; push one, for example with `docker push 127.0.0.1:5000/you/app:1`"
                     .to_owned(),
                 1 => format!("there is 1 repository, but none begins with {prefix}"),
@@ -82,13 +105,7 @@ impl Ls {
             });
             return Ok(());
         }
-        // A remote node lists the whole registry, also what only other members store.
-        let elsewhere = match (is_remote, is_guest) {
-            (true, true) => "on another member",
-            (true, false) => "not on this node",
-            (false, _) => "in an engine",
-        };
-        output::text(&table(&repositories, elsewhere).render())
+        output::text(&table.render())
     }
 }
 
@@ -112,8 +129,16 @@ impl Ls {
     }
 }
 
-/// A note if other members of a swarm have, or may have, repositories that are not among those `here`.
-async fn more_in_swarm(client: &mut AdminClient, here: &[RepositoryRow], prefix: &str) -> Option<String> {
+fn pages_in(scope: &str) -> Pages<op::ListRepositories> {
+    Pages::of(op::ListRepositories::at().with("scope", scope).with("n", PAGE_ITEMS))
+}
+
+/// A note if other members of a swarm have, or may have, repositories that this node and its engines lack.
+async fn more_in_swarm(
+    client: &mut AdminClient,
+    of_engines: &HashSet<RepositoryName>,
+    prefix: &str,
+) -> Option<String> {
     let is_in_swarm = client
         .ask::<_, SwarmMembers>(op::ListSwarmMembers::at())
         .await
@@ -121,13 +146,23 @@ async fn more_in_swarm(client: &mut AdminClient, here: &[RepositoryRow], prefix:
     if !is_in_swarm {
         return None;
     }
-    let Ok(all) = client.repositories().await else {
-        return Some("the swarm may have more repositories; `dockless ls --swarm` lists them".to_owned());
+    let is_elsewhere = |row: &&RepositoryRow| {
+        row.name.as_str().starts_with(prefix) && !row.held && !of_engines.contains(&row.name)
     };
-    let here: HashSet<_> = here.iter().map(|row| &row.name).collect();
-    let is_elsewhere =
-        |row: &&RepositoryRow| row.name.as_str().starts_with(prefix) && !here.contains(&row.name);
-    match all.iter().filter(is_elsewhere).count() {
+    let mut pages = pages_in("registry");
+    let mut count = 0;
+    loop {
+        match pages.next(client).await {
+            Ok(Some(page)) => count += page.repositories.iter().filter(is_elsewhere).count(),
+            Ok(None) => break,
+            Err(_) => {
+                return Some(
+                    "the swarm may have more repositories; `dockless ls --swarm` lists them".to_owned(),
+                );
+            }
+        }
+    }
+    match count {
         0 => None,
         1 => Some("the swarm has 1 more repository; `dockless ls --swarm` lists it".to_owned()),
         more => Some(format!("the swarm has {more} more repositories; `dockless ls --swarm` lists them")),
@@ -146,8 +181,7 @@ fn left_out(answer: &Engines) -> Vec<String> {
 }
 
 /// The text output. A repository that the node does not store has `elsewhere` in place of its size.
-fn table(repositories: &[RepositoryRow], elsewhere: &str) -> Table {
-    let mut table = Table::new(&["REPOSITORY", ">TAGS", ">MANIFESTS", ">BLOBS", ">SIZE"]);
+fn add_rows(table: &mut Table, repositories: &[RepositoryRow], elsewhere: &str) {
     for RepositoryRow { name, held, manifests, tags, blobs, bytes } in repositories {
         let [tags, manifests, blobs] = [tags, manifests, blobs].map(ToString::to_string);
         let row = if *held {
@@ -157,5 +191,4 @@ fn table(repositories: &[RepositoryRow], elsewhere: &str) -> Table {
         };
         table.row(row);
     }
-    table
 }

@@ -9,7 +9,8 @@ use dockless_rest::repositories::{self, TagRow};
 use super::scan;
 use crate::NodeArgs;
 use crate::admin_client::missing;
-use crate::terminal::output::{self, Table};
+use crate::admin_client::pages::{PAGE_ITEMS, Pages};
+use crate::terminal::output::{self, JsonList, Table};
 
 /// `dockless tags REPOSITORY`.
 #[derive(Args)]
@@ -37,39 +38,66 @@ impl Tags {
         let is_by_time = self.newest || self.filter.is_some();
         let (request, filter) = (op::ListTags::at(repository), self.filter.as_deref().unwrap_or_default());
         let request = if is_by_time { request.with("sort", "pushed").with("q", filter) } else { request };
-        let tags = match client.tags_by(request).await {
-            Ok(tags) => tags,
-            Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
-        };
-        if self.node.json {
-            return output::json(&repositories::Tags { repository: repository.clone(), tags, next: None });
-        }
-        if is_by_time {
-            return output::text(&with_use(&tags).render());
-        }
+        let mut pages = Pages::of(request.with("n", PAGE_ITEMS));
+        let mut json = JsonList::new("tags");
         let mut table = Table::new(&["TAG", "PUSHED", ">SIZE", "DIGEST"]);
-        for row in &tags {
-            let unknown = || "-".to_owned();
-            let place = if row.in_engine { "in an engine" } else { "not on this node" };
-            table.row(vec![
-                row.tag.to_string(),
-                row.pushed_ms.map_or_else(unknown, output::date),
-                row.size.map_or_else(unknown, output::size),
-                row.digest.as_ref().map_or(place.into(), ToString::to_string),
-            ]);
-            if row.hides {
-                let told = "in an engine too: the one above is served".to_owned();
-                table.row(vec![row.tag.to_string(), unknown(), unknown(), told]);
+        let mut columns = None;
+        loop {
+            let page = match pages.next(&mut client).await {
+                Ok(Some(page)) => page,
+                Ok(None) => break,
+                Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
+            };
+            if self.node.json {
+                json.extend(page.tags)?;
+            } else if is_by_time {
+                let count = *columns.get_or_insert_with(|| {
+                    // Later pages may name users.
+                    let has_users =
+                        page.next.is_some() || page.tags.iter().any(|row| row.pushed_by.is_some());
+                    let count = USE_COLUMNS.len() - usize::from(!has_users);
+                    table = Table::new(&USE_COLUMNS[..count]);
+                    count
+                });
+                add_rows_with_use(&mut table, &page.tags, count);
+            } else {
+                add_rows(&mut table, &page.tags);
             }
+            table.print_if_long()?;
+        }
+        if self.node.json {
+            return json.finish(&repositories::Tags {
+                repository: repository.clone(),
+                tags: Vec::new(),
+                next: None,
+            });
         }
         output::text(&table.render())
     }
 }
 
-fn with_use(tags: &[TagRow]) -> Table {
-    let columns = ["TAG", "PUSHED", ">SIZE", ">PULLS", "LAST PULL", "SCANS", "VULNERABILITIES", "BY"];
-    let count = columns.len() - usize::from(tags.iter().all(|row| row.pushed_by.is_none()));
-    let mut table = Table::new(&columns[..count]);
+fn add_rows(table: &mut Table, tags: &[TagRow]) {
+    for row in tags {
+        let unknown = || "-".to_owned();
+        let place = if row.in_engine { "in an engine" } else { "not on this node" };
+        table.row(vec![
+            row.tag.to_string(),
+            row.pushed_ms.map_or_else(unknown, output::date),
+            row.size.map_or_else(unknown, output::size),
+            row.digest.as_ref().map_or(place.into(), ToString::to_string),
+        ]);
+        if row.hides {
+            let told = "in an engine too: the one above is served".to_owned();
+            table.row(vec![row.tag.to_string(), unknown(), unknown(), told]);
+        }
+    }
+}
+
+const USE_COLUMNS: [&str; 8] =
+    ["TAG", "PUSHED", ">SIZE", ">PULLS", "LAST PULL", "SCANS", "VULNERABILITIES", "BY"];
+
+/// Fills the first `count` of the [`USE_COLUMNS`].
+fn add_rows_with_use(table: &mut Table, tags: &[TagRow], count: usize) {
     for row in tags {
         let cells = [
             Some(row.tag.to_string()),
@@ -83,5 +111,4 @@ fn with_use(tags: &[TagRow]) -> Table {
         ];
         table.row(cells.into_iter().take(count).map(|cell| cell.unwrap_or_else(|| "-".to_owned())).collect());
     }
-    table
 }

@@ -7,7 +7,8 @@ use dockless_rest::operations as op;
 use dockless_rest::scans::{self, Finding};
 
 use crate::NodeArgs;
-use crate::terminal::output::{self, Table};
+use crate::admin_client::pages::Pages;
+use crate::terminal::output::{self, JsonList, Table};
 
 /// `dockless vulnerable ID|PACKAGE`.
 #[derive(Args)]
@@ -34,21 +35,31 @@ pub(crate) struct Vulnerable {
 impl Vulnerable {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let mut found = scans::Vulnerable { next: Some(String::new()), ..Default::default() };
-        while let Some(after) = found.next.take() {
-            let request = op::FindVulnerable::at().with("q", &self.sought).with("after", after);
-            found.append(
-                client.ask(request.with("severity", self.severity.as_deref().unwrap_or_default())).await?,
-            );
+        let request = op::FindVulnerable::at().with("q", &self.sought);
+        let mut pages = Pages::of(request.with("severity", self.severity.as_deref().unwrap_or_default()));
+        let mut json = JsonList::new("findings");
+        let mut table =
+            Table::new(&["IMAGE", "PLATFORM", "SEVERITY", "ID", "PACKAGE", "INSTALLED", "FIXED IN"]);
+        let mut csv_header = scans::Vulnerable::CSV_HEADER;
+        let mut found = scans::Vulnerable::default();
+        let mut count = 0;
+        while let Some(page) = pages.next(&mut client).await? {
+            if self.node.json {
+                json.extend(&page.findings)?;
+            } else if self.csv {
+                output::text(&(std::mem::take(&mut csv_header).to_owned() + &page.csv_rows()))?;
+            } else {
+                add_rows(&mut table, &page.findings)?;
+            }
+            count += page.findings.len() as u64;
+            found.add_totals(page);
         }
         if self.node.json {
-            output::json(&found)?;
-        } else if self.csv {
-            output::text(&found.to_csv())?;
-        } else if !found.findings.is_empty() {
-            output::text(&table(&found.findings).render())?;
+            json.finish(&found)?;
+        } else if !self.csv && count > 0 {
+            output::text(&table.render())?;
         }
-        let findings = output::count(found.findings.len() as u64, "finding");
+        let findings = output::count(count, "finding");
         output::note(&format!("{findings} in the scans of {}", output::count(found.searched, "image")));
         if found.unscanned > 0 {
             let images = output::count(found.unscanned, "further image");
@@ -64,8 +75,7 @@ impl Vulnerable {
     }
 }
 
-fn table(findings: &[Finding]) -> Table {
-    let mut table = Table::new(&["IMAGE", "PLATFORM", "SEVERITY", "ID", "PACKAGE", "INSTALLED", "FIXED IN"]);
+fn add_rows(table: &mut Table, findings: &[Finding]) -> Result<(), Failure> {
     for Finding { repository, tags, platform, vulnerability, .. } in findings {
         for tag in tags {
             table.row(vec![
@@ -77,7 +87,8 @@ fn table(findings: &[Finding]) -> Table {
                 vulnerability.installed.clone(),
                 vulnerability.fixed.as_deref().unwrap_or("-").to_owned(),
             ]);
+            table.print_if_long()?;
         }
     }
-    table
+    Ok(())
 }

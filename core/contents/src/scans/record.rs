@@ -3,6 +3,8 @@
 //! Each result has a *seal*, which proves that it was written with a secret key of this registry. The keys are rows of
 //! the *ledger*, the metadata database. Each member of a swarm has its own ledger, and shares its key.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use dockless_access::seal;
 use dockless_fetch::RequestContext;
@@ -10,7 +12,7 @@ use dockless_local::{Error, key_row, keys_in};
 use dockless_meta::{AccountChange, Command, View};
 use dockless_oci::{Descriptor, Digest, RepositoryName};
 use dockless_runtime::entropy::hex_id;
-use dockless_runtime::{BoxFuture, Runtime};
+use dockless_runtime::{BoxFuture, Lru, Runtime};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -47,6 +49,21 @@ const KEY_BYTES: usize = 32;
 
 /// The maximum size of a list of vulnerabilities that is read: about 200,000 entries.
 const TABLE_BYTES_MAX: usize = 64 << 20;
+
+/// A list of vulnerabilities with more entries has several pages, and is cached so that it is not parsed for each.
+const CACHED_FROM: usize = 1_000;
+
+/// The number of cached lists. Their JSON has at most [`TABLE_BYTES_MAX`] together.
+const CACHED_MAX: usize = 4;
+
+/// The long lists of vulnerabilities that were read last, by the digests of their blobs.
+pub(crate) struct ParsedTables(Lru<Digest, Arc<[Vulnerability]>>);
+
+impl Default for ParsedTables {
+    fn default() -> Self {
+        Self(Lru::with_cost(CACHED_MAX, TABLE_BYTES_MAX as u64))
+    }
+}
 
 /// What a scan says about an image, the worst last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -314,16 +331,27 @@ impl ScanResults {
         &'a self,
         repository: &'a RepositoryName,
         result: &'a ScanResult,
-    ) -> BoxFuture<'a, Result<Vec<Vulnerability>, Error>> {
+    ) -> BoxFuture<'a, Result<Arc<[Vulnerability]>, Error>> {
         Box::pin(async move {
-            let Some(table) = &result.table else { return Ok(Vec::new()) };
+            let Some(table) = &result.table else { return Ok(Arc::default()) };
+            if let Some(list) = self.tables.0.get(table) {
+                return Ok(list);
+            }
             let bytes =
                 self.fetcher.read_blob(&RequestContext::by_owner(repository), table, TABLE_BYTES_MAX).await?;
-            let parse = move || serde_json::from_slice(&bytes.unwrap_or_default());
+            let bytes = bytes.unwrap_or_default();
+            let size = bytes.len() as u64;
+            let parse = move || serde_json::from_slice::<Vec<Vulnerability>>(&bytes);
             let parsed = self.local.runtime.blocking("read vulnerabilities", parse).await?;
-            parsed.map_err(|error| {
+            let mut list = parsed.map_err(|error| {
                 Error::Internal(format!("the vulnerabilities in {table} cannot be read: {error}"))
-            })
+            })?;
+            list.iter_mut().for_each(Vulnerability::shorten);
+            let list = Arc::<[Vulnerability]>::from(list);
+            if list.len() > CACHED_FROM {
+                self.tables.0.insert_with_cost(table.clone(), list.clone(), size);
+            }
+            Ok(list)
         })
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dockless_local::signature_subject;
 use dockless_meta::{BinContent, BinEntry};
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 
 use super::DeletedImage;
 
@@ -49,10 +49,14 @@ impl Entries {
     pub(super) fn add(&mut self, entry: BinEntry) {
         let rank = |entry: &BinEntry| (entry.time.stamp_ms.is_none(), entry.time.deleted_ms());
         let known = self.0.entry((entry.repository.clone(), entry.digest.clone())).or_default();
-        match known.iter_mut().find(|existing| is_same_item(&existing.content, &entry.content)) {
-            Some(existing) if rank(existing) < rank(&entry) => *existing = entry,
+        // Sorted by tag, because one manifest can have very many.
+        let tag = tag_of(&entry);
+        let at = known.partition_point(|existing| tag_of(existing) < tag);
+        let mut same_tag = known[at..].iter().take_while(|existing| tag_of(existing) == tag);
+        match same_tag.position(|existing| is_same_item(&existing.content, &entry.content)) {
+            Some(offset) if rank(&known[at + offset]) < rank(&entry) => known[at + offset] = entry,
             Some(_) => {}
-            None => known.push(entry),
+            None => known.insert(at, entry),
         }
     }
 
@@ -131,6 +135,10 @@ impl Entries {
         };
         self.all().filter(is_named).map(|entry| entry.digest.clone()).collect()
     }
+}
+
+fn tag_of(entry: &BinEntry) -> Option<&Tag> {
+    if let BinContent::Tag { tag, .. } = &entry.content { Some(tag) } else { None }
 }
 
 /// Whether two entries of one manifest describe the same item. Tag entries must name the same tag; other entries only

@@ -84,14 +84,19 @@ pub(crate) struct BinMembers {
 }
 
 impl BinMembers {
-    pub(super) async fn entries(&self, scope: &BinScope) -> Result<(Vec<BinEntry>, Vec<String>), Error> {
+    /// Only the entries that `is_visible` accepts count towards [`ENTRIES_MAX`], so the deletions of others stop no list.
+    pub(super) async fn entries(
+        &self,
+        scope: &BinScope,
+        is_visible: &(dyn Fn(&RepositoryName) -> bool + Sync),
+    ) -> Result<(Vec<BinEntry>, Vec<String>), Error> {
         self.catch_up().await?;
         let members = self.others_with_own_ledger(scope);
         let mut all = Vec::new();
         let mut missing = Vec::new();
         // `None` stands for this node.
         let members_and_self = members.iter().map(Some).chain([None]);
-        let reading = members_and_self.map(|member| self.entries_of(member, scope).boxed());
+        let reading = members_and_self.map(|member| self.entries_of(member, scope, is_visible).boxed());
         let mut lists = stream::iter(Vec::from_iter(reading)).buffered(MEMBERS_AT_ONCE);
         while let Some(list) = lists.next().await {
             match list? {
@@ -102,7 +107,9 @@ impl BinMembers {
                 return Err(too_many());
             }
         }
-        if let BinScope::Repository(repository) = scope {
+        if let BinScope::Repository(repository) = scope
+            && is_visible(repository)
+        {
             all.extend(self.deleted_at_caches(repository).await);
         }
         Ok((all, missing))
@@ -129,6 +136,7 @@ impl BinMembers {
         &self,
         member: Option<&Worker>,
         scope: &BinScope,
+        is_visible: &(dyn Fn(&RepositoryName) -> bool + Sync),
     ) -> Result<Result<Vec<BinEntry>, String>, Error> {
         let mut all = Vec::new();
         let mut after = None;
@@ -142,7 +150,7 @@ impl BinMembers {
                     }
                 }
             };
-            all.extend(page.entries);
+            all.extend(page.entries.into_iter().filter(|entry| is_visible(&entry.repository)));
             if all.len() > ENTRIES_MAX {
                 return Err(too_many());
             }

@@ -137,8 +137,8 @@ impl TrustPolicy {
         {
             return Ok(reason);
         }
-        let mut refused = self.scans.vulnerabilities(repository, result).await?;
-        refused.retain(|vulnerability| policy.refuses(vulnerability, clock.unix_ms()));
+        let all = self.scans.vulnerabilities(repository, result).await?;
+        let refused = Vec::from_iter(all.iter().filter(|one| policy.refuses(one, clock.unix_ms())));
         let mut named: Vec<_> = refused
             .iter()
             .take(NAMED_MAX)

@@ -1,0 +1,156 @@
+//! The processor time and memory of lists, at two lengths.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use dockless_oci::{Algorithm, media_type};
+use dockless_testkit::image::index;
+use dockless_testkit::process::binary;
+use dockless_testkit::{Content, ImageBuilder, Process};
+use serde_json::json;
+
+use super::{push_all, push_tags, run, start};
+
+/// The unit of the times in `/proc`, and so the error of each.
+const TICK_MS: u64 = 10;
+
+/// What a command that holds one page may need beyond its memory for a short list.
+const LEVEL_KIB: u64 = 8 << 10;
+
+/// Whether a command prints each page as it arrives.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Output {
+    Streamed,
+    Whole,
+}
+
+struct Cost {
+    words: &'static str,
+    output: Output,
+    node_ms: u64,
+    command_ms: u64,
+    node_growth_kib: u64,
+    command_kib: u64,
+}
+
+/// The state of a process, and its processor time in milliseconds.
+fn stat(process: u32) -> (String, u64) {
+    let text = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
+    let fields = Vec::from_iter(text.rsplit_once(')').unwrap().1.split_whitespace());
+    let ticks: u64 = fields[11..13].iter().map(|field| field.parse::<u64>().unwrap()).sum();
+    (fields[0].to_owned(), ticks * TICK_MS)
+}
+
+/// The peak memory of a process; 0 after its end.
+fn peak_kib(process: u32) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    let line = text.lines().find(|line| line.starts_with("VmHWM:"));
+    line.map_or(0, |line| line.split_whitespace().nth(1).unwrap().parse().unwrap())
+}
+
+fn measure(node: &Process, words: &'static str, output: Output, entries: usize) -> Cost {
+    let path = node.directory().path().join("output");
+    // This resets the peak.
+    fs::write(format!("/proc/{}/clear_refs", node.id()), "5").unwrap();
+    let (before_kib, before_ms) = (peak_kib(node.id()), stat(node.id()).1);
+    let mut command = Command::new(binary());
+    command.env_clear().args(words.split(' ')).arg("--data").arg(node.data());
+    let mut child = command.stdout(fs::File::create(&path).unwrap()).stderr(Stdio::null()).spawn().unwrap();
+    let mut command_kib = 0;
+    while stat(child.id()).0 != "Z" {
+        command_kib = command_kib.max(peak_kib(child.id()));
+        std::thread::sleep(Duration::from_millis(TICK_MS));
+    }
+    let command_ms = stat(child.id()).1;
+    assert!(child.wait().unwrap().success(), "{words}");
+    let node_ms = stat(node.id()).1 - before_ms;
+    assert!(fs::read_to_string(path).unwrap().lines().count() >= entries, "{words}");
+    let node_growth_kib = peak_kib(node.id()).saturating_sub(before_kib);
+    Cost { words, output, node_ms, command_ms, node_growth_kib, command_kib }
+}
+
+/// Ten times the entries may cost twelve times the processor time.
+async fn compare(costs: impl AsyncFn(usize) -> Vec<Cost>) {
+    let pairs = Vec::from_iter(costs(5_000).await.into_iter().zip(costs(50_000).await));
+    for (short, long) in &pairs {
+        let both = |value: fn(&Cost) -> u64| format!("{} / {}", value(short), value(long));
+        let times =
+            format!("node {} ms, command {} ms", both(|cost| cost.node_ms), both(|cost| cost.command_ms));
+        let memory = format!(
+            "node +{} MiB, command {} MiB",
+            both(|cost| cost.node_growth_kib >> 10),
+            both(|cost| cost.command_kib >> 10)
+        );
+        writeln!(std::io::stderr(), "{}: {times}; {memory}", short.words).unwrap();
+    }
+    for (short, long) in pairs {
+        let (short_ms, long_ms) = (short.node_ms + short.command_ms, long.node_ms + long.command_ms);
+        assert!(long_ms <= 12 * (short_ms + 2 * TICK_MS), "{}", short.words);
+        assert!(
+            short.output == Output::Whole || long.command_kib <= short.command_kib + LEVEL_KIB,
+            "{}",
+            short.words
+        );
+    }
+}
+
+fn streamed(node: &Process, lists: &[&'static str], entries: usize) -> Vec<Cost> {
+    lists.iter().map(|words| measure(node, words, Output::Streamed, entries)).collect()
+}
+
+#[tokio::test]
+#[ignore = "long: pushes 55,000 tags"]
+async fn tags_and_the_bin_cost_in_proportion() {
+    compare(async |entries| {
+        let node = start(&[], "");
+        push_tags(&node, "app", entries).await;
+        let mut costs = streamed(&node, &["tags app", "tags app --json", "tags app --newest"], entries);
+        run(&node, "rm app --yes").expect(0);
+        costs.extend(streamed(&node, &["bin ls", "bin ls --json"], entries));
+        costs
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "long: pushes 55,000 repositories"]
+async fn repositories_cost_in_proportion() {
+    compare(async |entries| {
+        let node = start(&[], "");
+        let names = (0..entries).map(|number| (format!("team/{number}"), "1".to_owned()));
+        push_all(&node, &index(Algorithm::Sha256, &[], &json!({})), names).await;
+        let mut costs = streamed(&node, &["ls", "ls --json"], entries);
+        costs.push(measure(&node, "du", Output::Whole, entries));
+        costs
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "long: lists 55,000 files and vulnerabilities"]
+async fn files_and_vulnerabilities_cost_in_proportion() {
+    compare(async |entries| {
+        let node = start(&vec!["zlib".to_owned(); entries], "");
+        let mut archive = tar::Builder::new(Vec::new());
+        for number in 0..entries {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(0);
+            header.set_mode(0o644);
+            archive.append_data(&mut header, number.to_string(), &[][..]).unwrap();
+        }
+        let layer = Content::new(Algorithm::Sha256, media_type::OCI_LAYER, archive.into_inner().unwrap());
+        node.client()
+            .push_image("scanned", Some("1"), &ImageBuilder::new(1).with_layers(vec![layer]).build())
+            .await;
+        // Neither the scan nor the index of the layer is a cost of the list.
+        run(&node, "scan scanned:1 --wait --severity critical").expect(0);
+        run(&node, "files scanned:1 /0").expect(0);
+        let mut costs =
+            streamed(&node, &["files scanned:1", "vulnerable zlib", "vulnerable zlib --csv"], entries);
+        costs.push(measure(&node, "scan scanned:1", Output::Whole, entries));
+        costs
+    })
+    .await;
+}
