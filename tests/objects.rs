@@ -230,7 +230,8 @@ async fn one_of_two_members_serves_objects_alone() {
     client.put("/kept/a").body(data("a")).send().await.expect(200);
     // A member that may still lack replicas does not answer for both.
     node.wait_for("it is still filling", |swarm| !swarm.filling).await;
-    drop(nodes);
+    nodes[0].0.wait_for("it is still filling", |swarm| !swarm.filling).await;
+    nodes[0].0.stop();
     node.knows(0).await;
     let tags = async || node.client().get("/v2/s3/kept/tags/list").send().await;
     until("the list is confirmed", async || tags().await.header("warning").is_some()).await;

@@ -79,9 +79,10 @@ async fn a_multipart_upload_completes_while_the_other_member_is_away() {
     let node = member(63, None, &[("DOCKLESS_S3_LISTEN", &format!("127.0.0.1:{port}"))], &[]);
     let objects = Client::new(([127, 0, 0, 1], port).into());
     objects.put("/bucket").send().await.expect(200);
-    let other = member(63, Some(node.port()), &[], &[]);
+    let mut other = member(63, Some(node.port()), &[], &[]);
     node.knows(1).await;
-    drop(other);
+    other.wait_for("it has its replicas", |status| !status.filling).await;
+    other.stop();
     node.knows(0).await;
     let begun = objects.post("/bucket/key?uploads").send().await.expect(200);
     let text = String::from_utf8_lossy(&begun.body);

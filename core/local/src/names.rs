@@ -298,6 +298,9 @@ pub trait Names: Send + Sync {
     /// has confirmed.
     fn is_one_of_two(&self) -> bool;
 
+    /// Whether this node is the one of two that serves and changes records alone, and the other does not answer.
+    fn goes_on_alone(&self) -> bool;
+
     /// Asks other nodes which of their repositories have a blob. `repository` limits the search to one repository.
     async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink>;
 

@@ -212,7 +212,7 @@ impl State {
     /// secrets.
     pub async fn forget(&self) -> io::Result<()> {
         self.expire_former().await?;
-        for name in ["token", "members", "former", "departed", "absent", "spread", "builds"] {
+        for name in ["token", "members", "former", "departed", "absent", "spread", "builds", "pair"] {
             self.remove(name).await?;
         }
         Ok(())

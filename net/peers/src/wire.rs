@@ -297,6 +297,10 @@ pub struct Heartbeat {
     /// The checksum of the shared accounts and settings, if the sender has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<u64>,
+    /// How often the role of the primary has changed hands, if the sender is one of only two storage members. 0.4.0
+    /// sends none.
+    #[serde(default)]
+    pub handovers: u64,
 }
 
 /// The response to a [`Heartbeat`].

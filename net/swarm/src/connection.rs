@@ -41,6 +41,7 @@ use crate::jobs::JobOffers;
 use crate::joining::Joining;
 use crate::majority::{Majority, OpenAttempts};
 use crate::names::NameResolver;
+use crate::pair::Pair;
 use crate::replication::state::ReplicaState;
 use crate::replication::{Replication, ReplicationParts};
 use crate::reports::Reports;
@@ -83,6 +84,7 @@ pub(crate) struct Running {
     pub(crate) token: Token,
     pub(crate) peers: Arc<Peers>,
     pub(crate) secrets: Arc<SecretWatch>,
+    pub(crate) pair: Arc<Pair>,
     pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) jobs: Arc<JobOffers>,
     pub(crate) locator: Arc<Locator>,
@@ -428,7 +430,8 @@ impl Connection {
         peers.spawn("missed changes", names.clone().keep_names_current());
         peers.spawn("old deletions", tombstones::keep_removing(peers.clone()));
         let majority = Majority::new(peers.clone(), self.attempts.clone());
-        let heartbeats = Arc::new(Heartbeats::new(peers.clone(), self.accounts.clone()));
+        let pair = Pair::load(peers.clone(), self.state.clone()).await;
+        let heartbeats = Arc::new(Heartbeats::new(peers.clone(), self.accounts.clone(), pair.clone()));
         let safety = Arc::new(Safety {
             peers: peers.clone(),
             heartbeats: heartbeats.clone(),
@@ -455,6 +458,7 @@ impl Connection {
             token,
             peers,
             secrets,
+            pair,
             heartbeats,
             jobs,
             locator,

@@ -19,6 +19,8 @@ use dockless_transport::Member;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
+use crate::pair::Pair;
+
 /// The number of witnesses: the members closest to a node's id, which get all its heartbeats. A clone has the same id,
 /// so it chooses the same witnesses.
 const WITNESSES: usize = 2;
@@ -37,6 +39,7 @@ const INSTANCES_MAX: usize = 16;
 pub(crate) struct Heartbeats {
     peers: Arc<Peers>,
     accounts: Arc<SharedAccounts>,
+    pair: Arc<Pair>,
     witnessed: Lru<NodeId, Arc<Mutex<Witness>>>,
     /// The last sequence number that each member returned, keyed by the member's instance id.
     echoes: Lru<u64, u64>,
@@ -78,8 +81,8 @@ impl Witness {
 }
 
 impl Heartbeats {
-    pub(crate) fn new(peers: Arc<Peers>, accounts: Arc<SharedAccounts>) -> Self {
-        Self { peers, accounts, witnessed: Lru::new(REMEMBERED_MAX), echoes: Lru::new(REMEMBERED_MAX) }
+    pub(crate) fn new(peers: Arc<Peers>, accounts: Arc<SharedAccounts>, pair: Arc<Pair>) -> Self {
+        Self { peers, accounts, pair, witnessed: Lru::new(REMEMBERED_MAX), echoes: Lru::new(REMEMBERED_MAX) }
     }
 
     /// Tells the connected members that this node leaves. They pass the news on to the other members.
@@ -96,6 +99,7 @@ impl Heartbeats {
     }
 
     pub(crate) fn on_heartbeat(&self, node: &NodeId, heartbeat: &Heartbeat) -> HeartbeatReply {
+        self.pair.on_handovers(node, heartbeat.handovers);
         let is_current = heartbeat.departed == self.peers.departures.checksum();
         let departed = if is_current { BTreeMap::new() } else { self.peers.departures.departed() };
         let status = self.peers.own_status(self.peers.discovery.member(node).as_ref());
@@ -192,6 +196,7 @@ impl Heartbeats {
             echo,
             departed,
             rows: self.accounts.store.checksum(),
+            handovers: self.pair.handovers(),
         })
     }
 

@@ -35,6 +35,7 @@ mod joining;
 mod majority;
 mod merge;
 mod names;
+mod pair;
 mod releases;
 mod replication;
 mod reports;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dockless_oci::digest::Algorithm;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{Action, Caller, Checked};
+use dockless_registry::{Action, Caller, Checked, TagUse};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use s3s::dto::{
     Bucket, CommonPrefix, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput,
@@ -179,7 +179,8 @@ impl Buckets {
         };
         let most = most.ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be at least 1"))?;
         let listed = self.buckets(&caller).await?;
-        let mut buckets = self.store.registry.contents().confirmed(listed).map_err(of_registry)?;
+        let mut buckets =
+            self.store.registry.contents().confirmed(listed, TagUse::Record).map_err(of_registry)?;
         buckets.retain(|(name, _)| name.starts_with(prefix) && *name > after);
         let more = buckets.len() > most;
         buckets.truncate(most);

@@ -8,8 +8,8 @@ use dockless_meta::TagCondition;
 use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::{
-    Access, Action, Caller, ClientInfo, Error, Gate, Lookup, PutRequest, Registry, RequestContext, TagUse,
-    Unknown,
+    Access, Action, Caller, ClientInfo, Copies, Error, Gate, Lookup, PutRequest, Registry, RequestContext,
+    TagUse, Unknown,
 };
 use dockless_runtime::Runtime;
 use dockless_runtime::entropy::hex_id;
@@ -113,6 +113,7 @@ impl ObjectStore {
             let who = caller.subject();
             return Err(s3_error!(AccessDenied, "{who} may not {} in this bucket", action.as_str()));
         }
+        self.registry.contents().confirm_cluster().await.map_err(of_registry)?;
         let found = self.find_bucket(&repository, bucket).await?;
         let found = found.ok_or_else(|| s3_error!(NoSuchBucket, "there is no bucket {bucket}"))?;
         let (versioning, has_rules) = (Versioning::parse(&found.versioning), found.has_rules);
@@ -215,15 +216,7 @@ impl ObjectStore {
         only_if: Option<TagCondition>,
     ) -> S3Result<()> {
         let tag = name::tag(class, &record.name, version);
-        let gate = place.gate(&self.registry);
-        // A record may be replaced without being known, but not by a node whose change others would not see.
-        let lookup = gate
-            .lookup(&place.context(), &Reference::Tag(tag.clone()), TagUse::Record)
-            .await
-            .map_err(of_registry)?;
-        if let Lookup::Unknown(why @ Unknown::Unconfirmed(_)) = lookup {
-            return Err(of_registry(why.into()));
-        }
+        self.confirm_change(place, &Reference::Tag(tag.clone())).await?;
         let before = self.view()?.tag(&place.repository, &tag).map_err(of_ledger)?;
         let request = PutRequest {
             reference: Reference::Tag(tag),
@@ -232,7 +225,7 @@ impl ObjectStore {
             bytes: record.to_manifest(),
             if_match: only_if,
         };
-        gate.put_record(&place.context(), request).await.map_err(of_registry)?;
+        self.put(place, request).await?;
         if let Some(before) = before {
             // If this fails, garbage collection removes it later.
             if let Err(error) = self.registry.deleter().delete_manifest(&place.repository, &before).await {
@@ -240,6 +233,26 @@ impl ObjectStore {
             }
         }
         Ok(())
+    }
+
+    /// A record may be replaced without being known, but not by a node whose change others would not see.
+    async fn confirm_change(&self, place: &Place, tag: &Reference) -> S3Result<()> {
+        let context = place.context();
+        match place.gate(&self.registry).lookup(&context, tag, TagUse::Record).await.map_err(of_registry)? {
+            Lookup::Unknown(why @ Unknown::Unconfirmed(_)) => Err(of_registry(why.into())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Stores the manifest of a record. Fails if this node was cut off before another member got it.
+    pub(crate) async fn put(&self, place: &Place, request: PutRequest) -> S3Result<Digest> {
+        let tag = request.reference.clone();
+        let context = place.context();
+        let done = place.gate(&self.registry).put_record(&context, request).await.map_err(of_registry)?;
+        if done.copies == Copies::OnlyHere {
+            self.confirm_change(place, &tag).await?;
+        }
+        Ok(done.digest)
     }
 
     /// Removes a record; false if it was gone already.

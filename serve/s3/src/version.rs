@@ -291,12 +291,7 @@ impl Versions {
             bytes: record.to_manifest(),
             if_match: only_if,
         };
-        let put = place
-            .gate(&self.store.registry)
-            .put_record(&place.context(), request)
-            .await
-            .map_err(of_registry)?;
-        Ok(put.digest)
+        self.store.put(place, request).await
     }
 
     /// Deletes an object, or one of its versions.

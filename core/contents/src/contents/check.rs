@@ -7,7 +7,7 @@ use dockless_oci::RepositoryName;
 use dockless_runtime::BoxFuture;
 
 use super::Contents;
-use super::lookup::{Unknown, needs_mark};
+use super::lookup::{TagUse, Unknown, needs_mark};
 use crate::unconfirmed::Doubt;
 
 impl Contents {
@@ -15,7 +15,7 @@ impl Contents {
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the list may be outdated, or lack entries.
-    pub fn confirmed<T>(&self, list: Checked<T>) -> Result<T, Error> {
+    pub fn confirmed<T>(&self, list: Checked<T>, tag_use: TagUse) -> Result<T, Error> {
         let (found, freshness) = list.complete()?;
         let doubt = match freshness {
             Freshness::Current => return Ok(found),
@@ -23,7 +23,7 @@ impl Contents {
             Freshness::Unconfirmed if self.local.ledger.is_replicated() => Doubt::Cluster,
             Freshness::Unconfirmed => Doubt::Members,
         };
-        if needs_mark(doubt, self.is_one_of_two()) {
+        if needs_mark(doubt, tag_use, self.goes_on_alone()) {
             return Err(Unknown::Unconfirmed(doubt).into());
         }
         Ok(found)

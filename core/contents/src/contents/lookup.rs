@@ -138,7 +138,7 @@ enum Step {
 }
 
 /// Decides what a reader gets.
-fn decide(evidence: &Evidence, tag_use: TagUse, is_one_of_two: bool) -> Step {
+fn decide(evidence: &Evidence, tag_use: TagUse, goes_on_alone: bool) -> Step {
     if let Some(superseded) = &evidence.superseded {
         let why = Unknown::Superseded(superseded.clone());
         match tag_use {
@@ -150,7 +150,7 @@ fn decide(evidence: &Evidence, tag_use: TagUse, is_one_of_two: bool) -> Step {
     }
     let sees_marks = !matches!(tag_use, TagUse::Unmarked | TagUse::Record);
     match evidence.doubt {
-        Some(doubt) if !sees_marks && needs_mark(doubt, is_one_of_two) => {
+        Some(doubt) if !sees_marks && needs_mark(doubt, tag_use, goes_on_alone) => {
             Step::Refuse(Unknown::Unconfirmed(doubt))
         }
         _ => Step::Read,
@@ -158,12 +158,12 @@ fn decide(evidence: &Evidence, tag_use: TagUse, is_one_of_two: bool) -> Step {
 }
 
 /// Whether an answer with this doubt is only for readers that see its mark.
-pub(super) fn needs_mark(doubt: Doubt, is_one_of_two: bool) -> bool {
+pub(super) fn needs_mark(doubt: Doubt, tag_use: TagUse, goes_on_alone: bool) -> bool {
     match doubt {
         // A mirror is there to bridge the outages of its registry.
         Doubt::Upstream => false,
-        // Two storage members have no majority without each other, so a refusal would let either stop the swarm.
-        Doubt::Members => !is_one_of_two,
+        // Of two storage members, the other one changes no records without this node. It still takes pushes of images.
+        Doubt::Members => !(goes_on_alone && tag_use == TagUse::Record),
         Doubt::Cluster | Doubt::PreviousImage | Doubt::OneCopy => true,
     }
 }
@@ -196,8 +196,8 @@ impl Contents {
                 Ok(evidence) => evidence,
                 Err(error) => return Lookup::of_error(error),
             };
-            let is_one_of_two = evidence.doubt.is_some() && self.is_one_of_two();
-            match decide(&evidence, tag_use, is_one_of_two) {
+            let goes_on_alone = evidence.doubt.is_some() && self.goes_on_alone();
+            match decide(&evidence, tag_use, goes_on_alone) {
                 Step::Read => break (None, evidence.doubt, evidence.may_exist),
                 Step::ReadPrevious(image) => {
                     break (Some(Reference::Digest(image)), Some(Doubt::PreviousImage), None);
@@ -245,7 +245,11 @@ impl Contents {
                 && Box::pin(self.reader.mirror.refresh_tag(repository, tag)).await? == Freshness::Stale;
             return Ok(Evidence { doubt: is_stale.then_some(Doubt::Upstream), ..Evidence::default() });
         }
-        let doubt = if self.local.follows_cluster().is_err() {
+        // A request for an object makes several lookups, and has caught up once before them.
+        let must_catch_up =
+            tag_use == TagUse::Unmarked || tag_use == TagUse::Record && !is_bucket(repository);
+        let is_behind = must_catch_up && Box::pin(self.confirm_cluster()).await.is_err();
+        let doubt = if is_behind || self.local.follows_cluster().is_err() {
             Some(Doubt::Cluster)
         } else if answers.is_confirmed {
             None
@@ -260,6 +264,20 @@ impl Contents {
             _ => None,
         };
         Ok(Evidence { doubt, superseded, may_exist: answers.may_exist.map(Error::from) })
+    }
+
+    /// Fails unless this node has all changes that its cluster has acknowledged, if it is in one. A cluster does not
+    /// wait for a slow member, which may notice that only seconds later.
+    pub async fn confirm_cluster(&self) -> Result<(), Error> {
+        match self.catch_up_with_cluster().await? {
+            Freshness::Current => Ok(()),
+            Freshness::Stale | Freshness::Unconfirmed => Err(Unknown::Unconfirmed(Doubt::Cluster).into()),
+        }
+    }
+
+    /// See [`Names::goes_on_alone`](dockless_local::Names::goes_on_alone).
+    pub(super) fn goes_on_alone(&self) -> bool {
+        self.fetcher.names.0.as_ref().is_some_and(|names| names.goes_on_alone())
     }
 
     /// Whether this node is one of a pair of servers, each of which has everything that the other has confirmed. See
@@ -290,7 +308,7 @@ mod tests {
     #[test]
     fn each_reader_gets_what_the_manual_says() {
         let in_doubt = |doubt| Evidence { doubt: Some(doubt), ..Evidence::default() };
-        // The situation, whether the node is one of two storage members, and the step for each of `USES`.
+        // The situation, whether the node is the primary of two members, and the step for each of `USES`.
         let table = [
             ("all have answered", Evidence::default(), false, ["read", "read", "read", "read", "read"]),
             (
@@ -300,7 +318,7 @@ mod tests {
                 ["read", "read", "read", "read", "read"],
             ),
             ("two holders are away", in_doubt(Doubt::Members), false, ["read", "read", "503", "503", "read"]),
-            ("the partner is away", in_doubt(Doubt::Members), true, ["read", "read", "read", "read", "read"]),
+            ("the partner is away", in_doubt(Doubt::Members), true, ["read", "read", "503", "read", "read"]),
             (
                 "cut off from the cluster",
                 in_doubt(Doubt::Cluster),
@@ -315,8 +333,8 @@ mod tests {
                 ["previous", "503", "503", "read", "read"],
             ),
         ];
-        for (situation, evidence, is_one_of_two, expected) in table {
-            let steps = USES.map(|tag_use| match decide(&evidence, tag_use, is_one_of_two) {
+        for (situation, evidence, goes_on_alone, expected) in table {
+            let steps = USES.map(|tag_use| match decide(&evidence, tag_use, goes_on_alone) {
                 Step::Read => "read",
                 Step::ReadPrevious(_) => "previous",
                 Step::Wait(_) => "wait",

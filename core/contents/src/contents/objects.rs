@@ -15,6 +15,7 @@ use dockless_runtime::BoxFuture;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use crate::contents::Contents;
+use crate::contents::lookup::TagUse;
 
 /// If the metadata database has had more than this many events since the last run, all tags are checked again.
 const EVENTS_MAX: usize = 20_000;
@@ -46,7 +47,7 @@ impl Contents {
             if self.fetcher.names.0.is_none() {
                 return Ok(());
             }
-            self.confirmed(self.repository(repository).await?)?;
+            self.confirmed(self.repository(repository).await?, TagUse::Record)?;
             let view = self.local.view()?;
             // `gathered` has the position in the database's log at which this node last had all manifests. If possible,
             // check only the changes since then.

@@ -2,7 +2,7 @@
 //!
 //! A *storage member* keeps replicas, and a *cache* does not.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dockless_meta::NodeId;
@@ -105,6 +105,18 @@ impl Peers {
                 !member.is_reachable() && !member.is_cache && now_ms < member.seen_ms + DOUBTED_FOR_MS;
             is_lost.then_some((member.node, member.seen_ms))
         })
+    }
+
+    /// Whether this node reaches more than half of the storage members, or all of them. Connected members that are
+    /// `silent` count as missing. Members that have been lost for `DOUBTED_FOR_MS` do not count at all.
+    pub fn reaches_majority(&self, silent: &BTreeSet<NodeId>) -> bool {
+        let connected = self.discovery.select(|member| {
+            (member.is_reachable() && !member.is_cache).then(|| silent.contains(&member.node))
+        });
+        let unanswered = connected.iter().filter(|is_silent| **is_silent).count();
+        let missing = self.lost_members().len() + unanswered;
+        let reached = connected.len() - unanswered + usize::from(!self.is_cache());
+        missing == 0 || reached > missing
     }
 
     /// Members that are lost within this time of each other count as lost together: their replicas could not be

@@ -163,9 +163,25 @@ impl NameResolver {
                 lookup.is_confirmed = true;
             }
         }
-        if missing.len() > 1 {
+        if missing.len() > 1 || self.is_in_minority(repository, names, &lookup.found) {
             lookup.is_confirmed = false;
         }
+    }
+
+    /// Whether the storage members that are out of reach are enough to take changes of their own. While all holders
+    /// answer, members that are only late are no reason to think so.
+    pub(super) fn is_in_minority(
+        &self,
+        repository: &RepositoryName,
+        names: &[Reference],
+        found: &Findings,
+    ) -> bool {
+        let silent = &(&found.silent | &self.peers.statuses.silent()) - &found.answered;
+        if !self.has_holders(repository) || self.peers.reaches_majority(&silent) {
+            return false;
+        }
+        !self.peers.reaches_majority(&BTreeSet::new())
+            || !self.missing_holders(repository, names, found).is_empty()
     }
 
     fn may_answer_late(&self, member: &Member) -> bool {

@@ -45,6 +45,16 @@ impl NameResolver {
             || coverage.holders_away
             || found.replica_holders_away > 0
             || self.holders_may_be_away(repository, None, &silent);
-        if is_doubtful { Err(NamesError::ListersUnreachable) } else { Ok(Freshness::Current) }
+        if is_doubtful {
+            return Err(NamesError::ListersUnreachable);
+        }
+        if self.is_in_minority(repository, &[], found) {
+            return if has_replica {
+                Ok(Freshness::Unconfirmed)
+            } else {
+                Err(NamesError::ListersUnreachable)
+            };
+        }
+        Ok(Freshness::Current)
     }
 }

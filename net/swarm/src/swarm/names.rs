@@ -68,6 +68,7 @@ impl Swarm {
         if let Some(until) = leased_until {
             clock.sleep(until.saturating_sub(clock.monotonic())).await;
         }
+        running.pair.outlast_partner().await;
         acknowledged
     }
 }
@@ -177,6 +178,10 @@ impl Names for Swarm {
 
     fn is_one_of_two(&self) -> bool {
         self.connection.running().is_some_and(|running| running.peers.only_partner().is_some())
+    }
+
+    fn goes_on_alone(&self) -> bool {
+        self.connection.running().is_some_and(|running| running.pair.goes_on_alone())
     }
 
     async fn links(&self, digest: &Digest, repository: Option<&RepositoryName>) -> Vec<BlobLink> {

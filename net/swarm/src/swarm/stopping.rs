@@ -34,7 +34,12 @@ impl Swarm {
             return;
         }
         let mut unconfirmed = match running.peers.until_stopped(running.safety.hand_over()).await {
-            Some(Ok(unconfirmed)) if unconfirmed.is_empty() => return,
+            Some(Ok(unconfirmed)) if unconfirmed.is_empty() => {
+                if let Some(partner) = running.pair.resign().await {
+                    running.heartbeats.call([partner].into()).await;
+                }
+                return;
+            }
             Some(Ok(unconfirmed)) => unconfirmed,
             Some(Err(error)) => {
                 return tracing::warn!(%error, "cannot tell whether other members have all images");

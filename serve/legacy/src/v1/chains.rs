@@ -6,7 +6,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, Platform, Reference, RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::{ClientInfo, Error, PAGE_ITEMS_MAX, RequestContext};
+use dockless_registry::{ClientInfo, Error, PAGE_ITEMS_MAX, RequestContext, TagUse};
 use dockless_runtime::{BoxFuture, Lru};
 use dockless_v2::meant;
 use http::StatusCode;
@@ -79,7 +79,8 @@ pub(super) async fn tagged(
     }
     let tags = registry.contents().shown_tags(&call.caller, &context.repository, tags)?;
     let mut found = Vec::new();
-    let view = registry.contents().confirmed(registry.contents().repository(&context.repository).await?)?;
+    let listed = registry.contents().repository(&context.repository).await?;
+    let view = registry.contents().confirmed(listed, TagUse::Unmarked)?;
     let known = tags.iter().map(|tag| view.tag(tag)).collect::<Result<Vec<_>, _>>()?;
     drop(view);
     for (tag, known) in tags.into_iter().zip(known) {
