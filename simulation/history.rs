@@ -7,10 +7,14 @@ use serde_json::Value;
 
 use crate::Checked;
 use crate::change::{Change, PLAIN_IMAGES, REFERRER, Right};
-use crate::observation::{Name, Seen, State};
+use crate::observation::{Name, Seen, State, TagList};
 use crate::plan::{EXPIRING, IMMUTABLE, Kind, Setup, TAGS};
 use crate::reached::Rare;
 
+/// Members refuse the changes of one whose clock is further ahead.
+const TOLERATED_SKEW_SECONDS: i64 = 300;
+
+#[expect(clippy::struct_excessive_bools, reason = "independent events")]
 pub(crate) struct History {
     setup: Setup,
     registers: BTreeMap<Name, Register>,
@@ -22,6 +26,12 @@ pub(crate) struct History {
     skipped: BTreeSet<usize>,
     /// Changes of one step are concurrent.
     step: usize,
+    /// The step of the last fault or restart.
+    disturbed_at: usize,
+    /// Whether a clock has been wrong in this run, so that an earlier change may have the later timestamp.
+    had_wrong_clock: bool,
+    /// Whether members may ignore changes as too new, or no longer count those that are away.
+    has_time_jumped: bool,
     /// Whether images without a tag may have gone.
     pub(crate) has_collected: bool,
     /// Whether a member has run short of space, which can make it empty the bin.
@@ -82,6 +92,9 @@ impl History {
             suspects,
             skipped: BTreeSet::new(),
             step: 0,
+            disturbed_at: 0,
+            had_wrong_clock: false,
+            has_time_jumped: false,
             has_collected: false,
             had_full_disk: false,
             released: BTreeSet::new(),
@@ -101,6 +114,7 @@ impl History {
         let register = |agreed: Seen| Register { agreed, writes: Vec::new() };
         self.registers = state.iter().map(|(name, seen)| (*name, register(*seen))).collect();
         self.has_absentee = false;
+        self.has_time_jumped = false;
         let suspects = std::mem::take(&mut self.suspects);
         self.skipped.extend(suspects.into_iter().filter(|_| self.setup.kind == Kind::Cluster));
     }
@@ -125,6 +139,20 @@ impl History {
         self.has_absentee = true;
     }
 
+    pub(crate) fn on_wrong_clock(&mut self, ahead_seconds: i64) {
+        self.had_wrong_clock = true;
+        self.has_time_jumped |= ahead_seconds.abs() > TOLERATED_SKEW_SECONDS;
+    }
+
+    /// More than a day has passed.
+    pub(crate) fn on_time_jump(&mut self) {
+        self.has_time_jumped = true;
+    }
+
+    pub(crate) fn has_time_jumped(&self) -> bool {
+        self.has_time_jumped
+    }
+
     /// Whether the last push of a tag may be only on a broken member, which makes pulls fail or fall back.
     pub(crate) fn may_await_holder(&self, name: Name) -> bool {
         let mut open = self.registers.get(&name).into_iter().flat_map(Register::open);
@@ -143,6 +171,11 @@ impl History {
 
     pub(crate) fn suspect(&mut self, members: impl IntoIterator<Item = usize>) {
         self.suspects.extend(members);
+        self.disturbed_at = self.step;
+    }
+
+    pub(crate) fn has_suspects(&self) -> bool {
+        !self.suspects.is_empty()
     }
 
     fn is_healthy(&self, member: Option<usize>) -> bool {
@@ -156,9 +189,14 @@ impl History {
         write.is_acknowledged && write.step < self.step && (self.setup.kind == Kind::Cluster || is_in_contact)
     }
 
-    fn has_unseen_deletion(&self, member: Option<usize>, name: Name) -> bool {
+    /// Whether a deletion that is already recorded may still come after a change that a member makes now.
+    fn may_be_deleted_later(&self, member: Option<usize>, name: Name) -> bool {
+        let is_earlier = |write: &Write| {
+            let has_earlier_stamp = write.is_acknowledged && write.step < self.step && !self.had_wrong_clock;
+            has_earlier_stamp || self.has_seen(member, write)
+        };
         let mut open = self.registers.get(&name).into_iter().flat_map(Register::open);
-        open.any(|write| write.value == Seen::Absent && !self.has_seen(member, write))
+        open.any(|write| write.value == Seen::Absent && !is_earlier(write))
     }
 
     fn write(&mut self, name: Name, member: Option<usize>, value: Seen, is_acknowledged: bool) {
@@ -214,7 +252,7 @@ impl History {
                 if image == REFERRER {
                     writes.push((Name::Referrer(repository), Seen::Present, is_done));
                 }
-                if self.has_unseen_deletion(member, manifest) {
+                if self.may_be_deleted_later(member, manifest) {
                     writes.extend(gone(&[Name::Tag(repository, tag)], false));
                 }
                 writes
@@ -273,6 +311,10 @@ impl History {
         writes.into_iter().map(|(name, ..)| name).collect()
     }
 
+    pub(crate) fn record_object(&mut self, member: usize, key: &'static str, value: Seen, is_done: bool) {
+        self.write(Name::Object(key), Some(member), value, is_done);
+    }
+
     /// Whether a request has left open if a name got this value.
     pub(crate) fn is_undecided(&self, name: Name, value: Seen) -> bool {
         let mut open = self.registers.get(&name).into_iter().flat_map(Register::open);
@@ -320,6 +362,11 @@ impl History {
         self.setup.has_immutable_tags && matches!(name, Name::Tag(IMMUTABLE, "v1" | "v2"))
     }
 
+    fn may_have_immutable_tag(&self, image: usize) -> bool {
+        let tags = TAGS.map(|tag| Name::Tag(IMMUTABLE, tag));
+        tags.into_iter().any(|tag| self.is_immutable_tag(tag) && self.past(tag).contains(&Seen::Image(image)))
+    }
+
     /// Checks that no two images were acknowledged for an immutable tag.
     pub(crate) fn check_immutable_tags(&self) -> Checked {
         for (name, register) in self.registers.iter().filter(|(name, _)| self.is_immutable_tag(**name)) {
@@ -343,7 +390,7 @@ impl History {
         let latest = register.open().map(|write| write.value).chain((!is_changed).then_some(register.agreed));
         let mut allowed: BTreeSet<_> = match name {
             // Members restore the image of an immutable tag that another has deleted without knowing the tag.
-            Name::Manifest(IMMUTABLE, _) if self.setup.has_immutable_tags => {
+            Name::Manifest(IMMUTABLE, image) if self.may_have_immutable_tag(image) => {
                 register.past().into_iter().filter(|value| *value != Seen::Absent).chain(latest).collect()
             }
             _ => latest.collect(),
@@ -414,20 +461,10 @@ impl History {
         self.registers.get(&name).map_or_else(|| [Seen::Absent].into(), Register::past)
     }
 
-    /// Whether a tag has named some image all the time.
-    fn is_lasting(&self, name: Name) -> bool {
-        !self.past(name).contains(&Seen::Absent) && !self.may_expire(name)
-    }
-
-    /// The values that a healthy member may show, or a broken one with this number. A healthy member knows all
-    /// acknowledged changes of its cluster, and in a swarm those of the other healthy members.
-    pub(crate) fn readable(&self, member: Option<usize>, name: Name) -> BTreeSet<Seen> {
-        let is_known = |write: &Write| {
-            write.is_acknowledged && (self.setup.kind == Kind::Cluster || self.is_healthy(write.member))
-        };
-        let is_strict = member.is_none_or(|member| !self.suspects.contains(&member));
+    /// The values that a member may show if it has all the writes that `is_known` selects.
+    fn since_last(&self, name: Name, is_known: impl Fn(&Write) -> bool) -> BTreeSet<Seen> {
         let writes = self.registers.get(&name).map_or(&[][..], |register| &register.writes);
-        let mut values = match writes.iter().rfind(|write| is_known(write)).filter(|_| is_strict) {
+        let mut values = match writes.iter().rfind(|write| is_known(write)) {
             Some(last) => writes
                 .iter()
                 .filter(|one| !is_known(one) || one.step >= last.step)
@@ -440,17 +477,61 @@ impl History {
         values
     }
 
+    /// The values that a member may show which has missed everything since the agreement.
+    fn possible(&self, name: Name) -> BTreeSet<Seen> {
+        self.since_last(name, |_| false)
+    }
+
+    /// The values that a healthy member may show, or a broken one with this number. A healthy member knows all
+    /// acknowledged changes of its cluster, and in a swarm those of the other healthy members.
+    pub(crate) fn readable(&self, member: Option<usize>, name: Name) -> BTreeSet<Seen> {
+        if member.is_some_and(|member| self.suspects.contains(&member)) {
+            return self.possible(name);
+        }
+        self.since_last(name, |write| {
+            write.is_acknowledged && (self.setup.kind == Kind::Cluster || self.is_healthy(write.member))
+        })
+    }
+
+    /// Checks what any member, also a broken one, says of an object. `has_second_copy` is whether a put waits for one.
+    pub(crate) fn check_object(
+        &self,
+        member: usize,
+        name: Name,
+        seen: Seen,
+        has_second_copy: bool,
+    ) -> Checked {
+        let is_known_in_swarm = |write: &Write| {
+            let is_writer_healthy = self.is_healthy(write.member);
+            if is_writer_healthy && self.is_healthy(Some(member)) {
+                return true;
+            }
+            // The reader then reaches the writer, or must refuse.
+            let is_after_faults = is_writer_healthy && write.step > self.disturbed_at;
+            let has_healthy_copy = has_second_copy
+                && write.value != Seen::Absent
+                && (is_writer_healthy || self.suspects.len() == 1);
+            !self.has_time_jumped && (is_after_faults || has_healthy_copy)
+        };
+        let current = self.since_last(name, |write| {
+            write.is_acknowledged && (self.setup.kind == Kind::Cluster || is_known_in_swarm(write))
+        });
+        if seen == Seen::Unavailable || current.contains(&seen) {
+            return Ok(());
+        }
+        Err(format!("an object is outdated: {name:?} is {seen:?}, not one of {current:?}"))
+    }
+
     /// Checks a pull or a permission during faults, at a member or else at a cache.
     pub(crate) fn check_read(&self, member: Option<usize>, name: Name, seen: Seen) -> Checked {
-        let mut past = self.past(name);
-        self.drop_rivals(name, &mut past);
-        past.extend(self.may_expire(name).then_some(Seen::Absent));
+        let past = self.possible(name);
         let is_awaited = member.is_some_and(|member| !self.skipped.contains(&member));
         let readable = if is_awaited { self.readable(member, name) } else { past.clone() };
         match seen {
             Seen::Unavailable => Ok(()),
             Seen::Image(_)
                 if self.has_absentee
+                    && !self.is_immutable_tag(name)
                     && self.may_await_holder(name)
                     && self.earlier.contains(&(name, seen)) =>
             {
@@ -477,13 +558,25 @@ impl History {
         writes.any(|write| write.value == Seen::Absent) || self.may_expire(manifest)
     }
 
-    /// Checks a list that a member has called complete during faults.
-    pub(crate) fn check_list(&self, repository: &'static str, listed: &[Value]) -> Checked {
-        let is_missing = |tag: &&'static str| {
-            self.is_lasting(Name::Tag(repository, tag)) && !listed.contains(&Value::from(*tag))
-        };
-        TAGS.into_iter()
-            .find(is_missing)
-            .map_or(Ok(()), |tag| Err(format!("a list is partial: {repository} lacks {tag}")))
+    /// Checks a list of tags during faults. With `None`, it must be as current as at a healthy member unless it is marked.
+    pub(crate) fn check_list(
+        &self,
+        member: Option<usize>,
+        repository: &'static str,
+        list: &TagList,
+    ) -> Checked {
+        let may_be_old = list.is_marked || member.is_some_and(|member| self.skipped.contains(&member));
+        for tag in TAGS {
+            let name = Name::Tag(repository, tag);
+            let values = if may_be_old { self.possible(name) } else { self.readable(member, name) };
+            let is_listed = list.tags.contains(&Value::from(tag));
+            if is_listed && values.iter().all(|value| *value == Seen::Absent) {
+                return Err(format!("a list has a deleted tag: {repository} has {tag}"));
+            }
+            if !is_listed && !values.contains(&Seen::Absent) {
+                return Err(format!("a list is partial: {repository} lacks {tag}"));
+            }
+        }
+        Ok(())
     }
 }

@@ -51,6 +51,8 @@ pub(crate) enum Caller {
     Owner,
     /// A client, with its header `Authorization` if any.
     Client(Option<String>),
+    /// A client on the port of S3.
+    OfObjects,
 }
 
 pub(crate) struct Host {
@@ -73,6 +75,7 @@ struct Node {
     stop: ShutdownTrigger,
     ended: Option<oneshot::Receiver<Checked>>,
     clients: mpsc::Sender<MemberStream>,
+    objects: mpsc::Sender<MemberStream>,
     owner: mpsc::Sender<MemberStream>,
     ledger: Shared<oneshot::Receiver<Arc<dyn Ledger>>>,
 }
@@ -160,7 +163,8 @@ impl Host {
         };
         let ((process, runtime), (stop, stopping)) =
             (Process::start(machine, self.name(), self.seed()), shutdown());
-        let [(clients, of_clients), (owner, of_owner)] = [(); 2].map(|()| mpsc::channel(64));
+        let [(clients, of_clients), (objects, of_objects), (owner, of_owner)] =
+            [(); 3].map(|()| mpsc::channel(64));
         let (links, (opened, ledger)) =
             (links::on(self.interface.clone(), self.announces.get()), oneshot::channel());
         let embedded = Embedded {
@@ -169,6 +173,7 @@ impl Host {
             data: DATA.into(),
             links,
             clients: of_clients,
+            objects: of_objects,
             owner: of_owner,
             ledger: opened,
         };
@@ -185,7 +190,7 @@ impl Host {
             }
         }));
         let (ended, ledger) = (Some(ended), ledger.shared());
-        *self.node.borrow_mut() = Some(Node { process, stop, ended, clients, owner, ledger });
+        *self.node.borrow_mut() = Some(Node { process, stop, ended, clients, objects, owner, ledger });
         if self.send(&Caller::Owner, "GET", "/healthz", &[], Bytes::new()).await.status == 200 {
             return Ok(());
         }
@@ -358,9 +363,11 @@ impl Host {
 
     fn connect(&self, caller: &Caller) -> Option<tokio::io::DuplexStream> {
         let ((own, other), node) = (tokio::io::duplex(256 << 10), self.node.borrow());
+        let client = Peer::Tcp(SocketAddr::from(([127, 0, 0, 1], 1)));
         let (queue, peer) = match caller {
             Caller::Owner => (&node.as_ref()?.owner, Peer::Unix),
-            Caller::Client(_) => (&node.as_ref()?.clients, Peer::Tcp(SocketAddr::from(([127, 0, 0, 1], 1)))),
+            Caller::Client(_) => (&node.as_ref()?.clients, client),
+            Caller::OfObjects => (&node.as_ref()?.objects, client),
         };
         queue.try_send(MemberStream { peer, stream: Box::new(other) }).ok().map(|()| own)
     }

@@ -12,6 +12,7 @@ mod history;
 mod host;
 mod links;
 mod network;
+mod objects;
 mod observation;
 mod operator;
 mod plan;

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::Checked;
 use crate::change::{Change, INDEX, PLATFORM, Right, Users};
 use crate::host::{Host, shown};
+use crate::objects::Objects;
 use crate::plan::{Action, FrontKind, HOME, Step, TAGS};
 
 /// Something that has a value.
@@ -21,15 +22,19 @@ pub(crate) enum Name {
     InCatalog(&'static str),
     Referrer(&'static str),
     Right(Right),
+    /// A key of the bucket.
+    Object(&'static str),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Seen {
     Absent,
-    /// For all names but tags.
+    /// For all names but tags and objects.
     Present,
     /// The image was pulled whole.
     Image(usize),
+    /// Of an object.
+    Version(usize),
     /// By the trust policy.
     Refused,
     /// The manifest of this image came, but a blob or its platform is unknown.
@@ -46,6 +51,14 @@ pub(crate) struct Scope {
     /// The images of each repository.
     pub(crate) images: BTreeMap<&'static str, BTreeSet<usize>>,
     pub(crate) rights: BTreeSet<Right>,
+    pub(crate) has_objects: bool,
+}
+
+/// A list of tags that a member has not refused.
+pub(crate) struct TagList {
+    pub(crate) tags: Vec<Value>,
+    /// Whether the response warns that it may be outdated.
+    pub(crate) is_marked: bool,
 }
 
 impl Scope {
@@ -64,6 +77,7 @@ impl Scope {
                 }
                 Action::JoinWithImage(image) => scope.images.entry(HOME).or_default().extend([image]),
                 Action::RequireLogins => scope.rights.extend(Right::ALL),
+                Action::Object(_) => scope.has_objects = true,
                 _ => {}
             }
         }
@@ -93,6 +107,15 @@ fn present_if(is_so: bool) -> Seen {
 
 fn unexpected<T>(target: &str, response: &Response) -> Checked<T> {
     Err(format!("a response is wrong: {target}: {}", shown(response)))
+}
+
+fn entries(target: &str, response: &Response, field: &str) -> Checked<Option<Vec<Value>>> {
+    match response.status {
+        200 => Ok(Some(response.json()[field].as_array().cloned().unwrap_or_default())),
+        404 => Ok(Some(Vec::new())),
+        503.. => Ok(None),
+        _ => unexpected(target, response),
+    }
 }
 
 pub(crate) struct Observer<'a> {
@@ -153,17 +176,18 @@ impl Observer<'_> {
 
     /// The `field` of a list; `None` if the member refuses it.
     async fn list(&self, target: &str, field: &str) -> Checked<Option<Vec<Value>>> {
-        let response = self.users.send(self.host, "GET", target, None).await;
-        match response.status {
-            200 => Ok(Some(response.json()[field].as_array().cloned().unwrap_or_default())),
-            404 => Ok(Some(Vec::new())),
-            503.. => Ok(None),
-            _ => unexpected(target, &response),
-        }
+        entries(target, &self.users.send(self.host, "GET", target, None).await, field)
+    }
+
+    pub(crate) async fn marked_tags(&self, repository: &str) -> Checked<Option<TagList>> {
+        let target = format!("/v2/{repository}/tags/list");
+        let response = self.users.send(self.host, "GET", &target, None).await;
+        let is_marked = response.header("warning").is_some();
+        Ok(entries(&target, &response, "tags")?.map(|tags| TagList { tags, is_marked }))
     }
 
     pub(crate) async fn tags(&self, repository: &str) -> Checked<Option<Vec<Value>>> {
-        self.list(&format!("/v2/{repository}/tags/list"), "tags").await
+        Ok(self.marked_tags(repository).await?.map(|list| list.tags))
     }
 
     pub(crate) async fn right(&self, right: Right) -> Checked<Seen> {
@@ -235,6 +259,17 @@ impl Observer<'_> {
         }
         for &right in scope.rights.iter().filter(|_| self.users.have_logins()) {
             state.insert(Name::Right(right), self.right(right).await?);
+        }
+        if scope.has_objects {
+            for (key, listed) in Objects(self.host).list().await? {
+                let seen = Objects(self.host).get(key).await?;
+                if seen != listed {
+                    return Err(format!(
+                        "a list differs from a pull: the object {key} is {listed:?} and {seen:?}"
+                    ));
+                }
+                state.insert(Name::Object(key), seen);
+            }
         }
         Ok(state)
     }

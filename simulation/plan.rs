@@ -6,6 +6,7 @@ mod additions;
 use dockless_runtime::simulation::Random;
 
 use crate::change::{Change, IMAGES, PLAIN_IMAGES, Right, Upload};
+use crate::objects::ObjectRequest;
 
 pub(crate) const APP: &str = "team/app";
 pub(crate) const IMMUTABLE: &str = "team/release";
@@ -144,6 +145,7 @@ pub(crate) enum Action {
     PushAtFront(Change),
     FaultAtFront(Fault),
     List(&'static str),
+    Object(ObjectRequest),
     Fault(Fault),
     Wait {
         seconds: u64,

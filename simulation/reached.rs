@@ -40,10 +40,13 @@ pub(crate) enum Rare {
     UndoneDeletion,
     ShortNameWithoutUpstream,
     PrivateImageBesideOpenMember,
+    OldTagMarked,
+    ObjectBesideFault,
+    ObjectRefused,
 }
 
 impl Rare {
-    pub(crate) const ALL: [Self; 34] = [
+    pub(crate) const ALL: [Self; 37] = [
         Self::Cluster,
         Self::FiveVoters,
         Self::Agent,
@@ -78,6 +81,9 @@ impl Rare {
         Self::UndoneDeletion,
         Self::ShortNameWithoutUpstream,
         Self::PrivateImageBesideOpenMember,
+        Self::OldTagMarked,
+        Self::ObjectBesideFault,
+        Self::ObjectRefused,
     ];
 
     pub(crate) fn note_if(self, is_reached: bool) {

@@ -1,8 +1,10 @@
 //! Carries out a plan, and checks the promises.
 
+mod cut_off;
 mod demands;
 mod lines;
 mod maintenance;
+mod objects;
 mod pinned;
 mod slips;
 
@@ -111,6 +113,9 @@ impl Run {
         if setup.logins == Logins::Always {
             run.require_logins(0).await?;
         }
+        if run.scope.has_objects {
+            run.create_bucket().await?;
+        }
         if setup.has_faults {
             let state = run.observer(run.group.host(0)).state(&run.scope, true).await?;
             run.history.agree(&state);
@@ -150,6 +155,9 @@ impl Run {
         // To a member whose clock jumps, the others have been away for that long.
         if matches!(fault, Fault::ClockAhead { seconds: 600.. }) {
             self.history.on_long_absence();
+        }
+        if let Fault::ClockAhead { seconds } = fault {
+            self.history.on_wrong_clock(seconds);
         }
         self.group.inflict(at, fault);
         self.note_faults();
@@ -200,10 +208,14 @@ impl Run {
                     self.history.on_collection();
                     self.history.on_long_absence();
                 }
+                if seconds > 86_400 {
+                    self.history.on_time_jump();
+                }
                 self.wait(seconds).await;
             }
             Action::Weeks if !std::mem::replace(&mut self.have_weeks_passed, true) => {
                 self.history.on_long_absence();
+                self.history.on_time_jump();
                 self.group.calendar.jump_wall(WEEKS_MS);
             }
             Action::Join if !is_member => self.join(at, None).await?,
@@ -347,12 +359,11 @@ impl Run {
                 same(&seen, &single.observer().pull(repository, tag).await?)
             }
             Action::List(repository) => {
+                let Some(single) = &self.single else { return self.read_list(at, repository).await };
                 let listed = self.observer(host).tags(repository).await?;
-                let Some(single) = &self.single else {
-                    return listed.map_or(Ok(()), |listed| self.history.check_list(repository, &listed));
-                };
                 same(&listed, &single.observer().tags(repository).await?)
             }
+            Action::Object(request) => self.request_object(at, request).await,
             Action::RequireLogins => {
                 self.require_logins(at).await?;
                 // The permission for a manifest covers its layers for a minute.
@@ -442,6 +453,11 @@ impl Run {
             && !healthy.is_empty()
         {
             self.read(healthy[self.turn % healthy.len()], *name).await?;
+        }
+        if let Change::DeleteTag { repository, .. } | Change::RemoveRepository(repository) = change
+            && !healthy.is_empty()
+        {
+            self.read_list(healthy[self.turn % healthy.len()], repository).await?;
         }
         Ok(())
     }
@@ -568,10 +584,11 @@ impl Run {
             }
             self.group.settle().await?;
         }
+        let bucket = self.scope.has_objects.then_some(crate::objects::REPOSITORY);
         self.group
             .eventually(async || {
                 for host in self.group.members() {
-                    for repository in self.scope.images.keys() {
+                    for repository in self.scope.images.keys().copied().chain(bucket) {
                         host.admin("DELETE", &format!("repositories?name={repository}"), Value::Null).await;
                     }
                 }

@@ -9,6 +9,8 @@ mod immutable;
 mod joins;
 mod mirrors;
 mod names;
+mod objects;
+mod partitions;
 mod reconnections;
 mod releases;
 mod removals;

@@ -8,6 +8,7 @@ use super::{
     APP, ARTIFACTS, Action, Draw, Fault, FrontKind, IMMUTABLE, Kind, Line, Logins, Plan, Slip, Step, TAGS,
 };
 use crate::change::{Change, INDEX, PLAIN_IMAGES, REFERRER, Upload};
+use crate::objects::{KEYS, ObjectRequest};
 
 /// Longer than `swarm.absent_after` and the pause of a push; than the hour of background collection; than `gc.grace`.
 const MINUTES: u64 = 11 * 60;
@@ -20,6 +21,9 @@ const HOUR_ONE_IN: usize = 10;
 
 /// The share of the seeds in which a deletion is undone.
 const SLIP_ONE_IN: u64 = 4;
+
+/// The number of single requests over S3 in a run without logins.
+const OBJECT_REQUESTS: usize = 6;
 
 type Sequence = fn(&mut Draw<'_>) -> Vec<Step>;
 
@@ -81,6 +85,32 @@ impl Draw<'_> {
             }
         };
         steps.extend([second, first].map(|push| Step(other, Action::Change(push))));
+        steps
+    }
+
+    fn object_request(&mut self) -> Step {
+        use ObjectRequest::{Delete, Get, List, Put};
+        let key = self.pick(&KEYS);
+        Step(self.member(), Action::Object(self.pick(&[Put(key), Put(key), Delete(key), Get(key), List])))
+    }
+
+    /// An object is changed on each side of a fault, and then read on the other.
+    fn objects_across_fault(&mut self) -> Vec<Step> {
+        use ObjectRequest::{Delete, Get, List, Put};
+        let ((broken, other), key) = (self.pair(), self.pick(&KEYS));
+        let companion = self.member();
+        let any = self.any_fault(companion);
+        let fault = self.pick(&[Fault::Isolate, Fault::IsolateWith(companion), Fault::CutTo(other), any]);
+        let mut steps = vec![
+            Step(broken, Action::Object(Put(key))),
+            Step(broken, Action::Fault(fault)),
+            Step(broken, Action::Wait { seconds: self.pick(&[0, 0, 5, 40]) }),
+        ];
+        for (writer, reader) in [(other, broken), (broken, other)] {
+            let change = self.pick(&[Put(key), Put(key), Delete(key)]);
+            steps.push(Step(writer, Action::Object(change)));
+            steps.extend([Get(key), List].map(|read| Step(reader, Action::Object(read))));
+        }
         steps
     }
 
@@ -259,6 +289,16 @@ impl Plan {
         if draw.setup.has_faults && draw.setup.has_immutable_tags && draw.flag() {
             let steps = draw.rival_releases();
             parts.insert(draw.random.below(parts.len() + 1), steps);
+        }
+        if draw.setup.logins == Logins::Never {
+            for _ in 0..OBJECT_REQUESTS {
+                let step = draw.object_request();
+                parts.insert(draw.random.below(parts.len() + 1), vec![step]);
+            }
+            if draw.setup.has_faults {
+                let steps = draw.objects_across_fault();
+                parts.insert(draw.random.below(parts.len() + 1), steps);
+            }
         }
         Self { steps: parts.concat(), ..self }
     }

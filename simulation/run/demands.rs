@@ -33,6 +33,14 @@ impl Run {
         checked.map(|()| seen).map_err(|error| format!("{error}, at {}", self.group.host(at).name()))
     }
 
+    /// The same for a list of tags.
+    pub(super) async fn read_list(&self, at: usize, repository: &'static str) -> Checked {
+        let host = self.group.host(at);
+        let Some(list) = self.observer(host).marked_tags(repository).await? else { return Ok(()) };
+        let checked = self.history.check_list(Some(at), repository, &list);
+        checked.map_err(|error| format!("{error}, at {}", host.name()))
+    }
+
     /// Demands a push, pulls and permissions from the healthy members, and a report of missing replicas.
     pub(super) async fn demand_answers(&mut self, at: usize, push: Change) -> Checked {
         let (healthy, setup) = (self.group.healthy(), &self.group.setup);
@@ -57,9 +65,11 @@ impl Run {
         }
         Rare::AnswersBesideFaults.note_if(healthy.len() < members);
         self.demand_push(healthy[at % healthy.len()], push).await?;
+        let Change::Push { repository, tag, .. } = push else { unreachable!("{push:?} is no push") };
+        self.demand_marks(repository, tag).await?;
+        self.demand_honest_readiness(repository, tag).await?;
         self.demand_reads(&healthy).await?;
-        self.demand_report().await?;
-        self.demand_honest_readiness(push).await
+        self.demand_report().await
     }
 
     async fn demand_push(&mut self, at: usize, push: Change) -> Checked {
@@ -153,32 +163,18 @@ impl Run {
         group.within(NOTICED_WITHIN, reported).await
     }
 
-    /// A broken member of a cluster has the last push, or else says that it is not ready. One that is cut off from all
-    /// others marks the old tags that it serves, in a swarm too.
-    async fn demand_honest_readiness(&self, push: Change) -> Checked {
-        let Change::Push { repository, tag, .. } = push else { return Ok(()) };
-        let is_cluster = self.group.setup.kind == Kind::Cluster;
+    /// A broken member of a cluster has the last push, or else says that it is not ready.
+    async fn demand_honest_readiness(&self, repository: &'static str, tag: &'static str) -> Checked {
+        if self.group.setup.kind != Kind::Cluster {
+            return Ok(());
+        }
         let current = self.history.readable(None, Name::Tag(repository, tag));
         let healthy = self.group.healthy();
+        let cut_off = self.cut_off();
         for number in self.group.numbers().filter(|number| !healthy.contains(number)) {
             let host = self.group.host(number);
             let is_honest = async || {
-                let faults = Vec::from_iter(
-                    self.group.faults.borrow().iter().filter(|(at, _)| *at == number).copied(),
-                );
-                if host.is_up() && faults == [(number, Fault::Isolate)] {
-                    let marked = host.unconfirmed().await?.len();
-                    if let seen @ Seen::Image(_) = self.observer(host).pull(repository, tag).await?
-                        && !current.contains(&seen)
-                        && host.unconfirmed().await?.len() == marked
-                    {
-                        return Err(format!(
-                            "an old tag is served in silence: {tag} is {seen:?} at {}",
-                            host.name()
-                        ));
-                    }
-                }
-                if !is_cluster || !host.is_up() || self.group.shows_safety(host).await.is_err() {
+                if !host.is_up() || self.group.shows_safety(host).await.is_err() {
                     return Ok(());
                 }
                 match self.observer(host).pull(repository, tag).await? {
@@ -186,7 +182,12 @@ impl Run {
                     seen => Err(format!("a ready member is stale: {tag} is {seen:?} at {}", host.name())),
                 }
             };
-            self.group.within(NOTICED_WITHIN, is_honest).await?;
+            // The lease of a member that is cut off has ended. A bad disk may take longer to show.
+            if cut_off.contains(&number) {
+                is_honest().await?;
+            } else {
+                self.group.within(NOTICED_WITHIN, is_honest).await?;
+            }
         }
         Ok(())
     }

@@ -29,6 +29,8 @@ pub struct Embedded {
     pub links: Arc<StartLinks>,
     /// The connections of clients.
     pub clients: mpsc::Receiver<MemberStream>,
+    /// The connections of clients of S3.
+    pub objects: mpsc::Receiver<MemberStream>,
     /// The connections of its owner, as on the admin socket.
     pub owner: mpsc::Receiver<MemberStream>,
     /// Gets its ledger once that is open, to see what it stores without believing its responses.
@@ -57,9 +59,11 @@ impl Embedded {
                 debug: false,
                 objects: None,
             };
-            let (clients, own) =
-                (listener(self.clients, false), [listener(self.owner, true), listener(members, false)]);
-            let serving = Serving::start(&context.runtime, &api.handler, vec![clients], own.into());
+            let objects =
+                BoundListener { objects: Some(api.objects.clone()), ..listener(self.objects, false) };
+            let clients = vec![listener(self.clients, false), objects];
+            let own = vec![listener(self.owner, true), listener(members, false)];
+            let serving = Serving::start(&context.runtime, &api.handler, clients, own);
             services.start_background_work(&context);
             stop.requested().await;
             serving.stop(&services.swarm).await;

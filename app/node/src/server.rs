@@ -76,7 +76,7 @@ impl Sockets {
 /// What answers the requests of a node, without its sockets and mounts.
 pub(super) struct Api {
     pub(super) handler: Arc<Handler>,
-    objects: Arc<dyn ObjectApi>,
+    pub(super) objects: Arc<dyn ObjectApi>,
     audit: Option<AuditLog>,
 }
 

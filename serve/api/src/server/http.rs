@@ -167,7 +167,8 @@ impl Server {
                 place.unless_displaced(serving).await
             }
             Socket::Member(stream) => {
-                let connection = Connection::new(peer, Scheme::Https, policy.admin);
+                let mut connection = Connection::new(peer, Scheme::Https, policy.admin);
+                connection.objects.clone_from(&policy.objects);
                 Box::pin(self.http(stream, Arc::default(), connection, true)).await
             }
         };

@@ -1,0 +1,126 @@
+//! Clients of S3 see no mark, so a member that may lack a change refuses them.
+
+use super::{Scene, play, play_with_seed, swarm};
+use crate::objects::Objects;
+use crate::observation::Seen;
+use crate::plan::{Fault, Kind, Setup};
+
+const KEY: &str = "a";
+
+impl Scene {
+    fn objects(&self, at: usize) -> Objects<'_> {
+        Objects(self.group.host(at))
+    }
+
+    /// Creates the bucket with version 1 of the object, and waits for its replicas.
+    async fn put_first_version(&self) {
+        self.objects(0).create_bucket().await.unwrap();
+        self.objects(0).write(KEY, Seen::Version(1)).await.expect(200);
+        self.wait(15).await;
+        self.group.settle().await.unwrap();
+    }
+
+    /// Expects the same of a download and of the list.
+    async fn expect_object(&self, at: usize, expected: Seen) {
+        assert_eq!(self.objects(at).get(KEY).await, Ok(expected), "the object at {at}");
+        assert_eq!(self.objects(at).list().await.unwrap()[KEY], expected, "the list at {at}");
+    }
+
+    /// Splits a pair, and puts a version at both. Returns the only member that takes it.
+    async fn split_pair(&self, version: usize) -> usize {
+        self.group.inflict(0, Fault::Isolate);
+        let mut takers = Vec::new();
+        for member in 0..2 {
+            match self.objects(member).write(KEY, Seen::Version(version + member)).await.status {
+                200 => takers.push(member),
+                status => assert_eq!(status, 503),
+            }
+        }
+        let [taker] = takers[..] else { panic!("{takers:?} take the object") };
+        self.expect_object(taker, Seen::Version(version + taker)).await;
+        self.expect_object(1 - taker, Seen::Unavailable).await;
+        taker
+    }
+}
+
+#[test]
+fn only_one_of_two_members_goes_on_in_a_partition() {
+    // With the default of `swarm.acknowledge`, and with 1.
+    for seed in [1, 2] {
+        play_with_seed(seed, swarm(2, 2), "", async |scene| {
+            scene.put_first_version().await;
+            let taker = scene.split_pair(10).await;
+            scene.objects(taker).write(KEY, Seen::Absent).await.expect(204);
+            scene.wait(700).await;
+            scene.expect_object(taker, Seen::Absent).await;
+            scene.expect_object(1 - taker, Seen::Unavailable).await;
+            scene.group.heal().await.unwrap();
+            scene.objects(1 - taker).write(KEY, Seen::Version(20)).await.expect(200);
+            scene.expect_object(taker, Seen::Version(20)).await;
+        });
+    }
+}
+
+#[test]
+fn either_of_two_members_goes_on_after_the_other_has_stopped() {
+    play(swarm(2, 2), "", async |scene| {
+        scene.put_first_version().await;
+        for (version, stopped) in [(2, 0), (3, 1), (4, 0)] {
+            let other = 1 - stopped;
+            scene.stop(stopped).await;
+            scene.objects(other).write(KEY, Seen::Version(version)).await.expect(200);
+            // Both remember who goes on.
+            scene.group.inflict(stopped, Fault::Isolate);
+            scene.group.host(other).kill();
+            scene.start(other).await;
+            scene.start(stopped).await;
+            scene.wait(20).await;
+            scene.expect_object(other, Seen::Version(version)).await;
+            scene.expect_object(stopped, Seen::Unavailable).await;
+            scene.group.heal().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_member_that_stops_in_a_partition_still_is_the_one_that_goes_on() {
+    play(swarm(2, 2), "", async |scene| {
+        scene.put_first_version().await;
+        let taker = scene.split_pair(10).await;
+        scene.stop(taker).await;
+        scene.start(taker).await;
+        scene.wait(20).await;
+        scene.expect_object(taker, Seen::Version(10 + taker)).await;
+        scene.expect_object(1 - taker, Seen::Unavailable).await;
+    });
+}
+
+#[test]
+fn a_member_of_a_cluster_refuses_objects_from_the_moment_that_it_is_cut_off() {
+    for member in 0..3 {
+        play(Setup::plain(Kind::Cluster, 3, 3), "", async move |scene| {
+            scene.put_first_version().await;
+            scene.group.inflict(member, Fault::Isolate);
+            let other = scene.objects((member + 1) % 3);
+            while other.write(KEY, Seen::Version(2)).await.status != 200 {
+                scene.wait(1).await;
+            }
+            scene.expect_object(member, Seen::Unavailable).await;
+        });
+    }
+}
+
+#[test]
+fn two_members_of_five_refuse_objects_wherever_the_replicas_are() {
+    for side in [[0, 1], [1, 2], [3, 4]] {
+        play(swarm(5, 3), "", async move |scene| {
+            scene.put_first_version().await;
+            scene.group.inflict(side[0], Fault::IsolateWith(side[1]));
+            scene.wait(60).await;
+            for member in side {
+                scene.expect_object(member, Seen::Unavailable).await;
+                scene.objects(member).write(KEY, Seen::Version(2)).await.expect(503);
+            }
+        });
+    }
+}
