@@ -5,6 +5,7 @@ pub(crate) mod changes;
 pub(crate) mod files;
 pub(crate) mod history;
 pub(crate) mod inspect;
+mod interruption;
 pub(crate) mod ls;
 pub(crate) mod reach;
 pub(crate) mod rename;

@@ -51,6 +51,7 @@ pub struct Actor {
     acting: Option<Arc<Acting>>,
     /// The start of the bulk deletion that this task is part of, if any, in milliseconds since 1970.
     deletion_ms: Option<u64>,
+    is_admitted: bool,
 }
 
 struct Acting {
@@ -77,7 +78,7 @@ impl Actor {
         let user = has_logins.then(OnceLock::new);
         Self {
             acting: Some(Arc::new(Acting { request, user, deleted: Mutex::default() })),
-            deletion_ms: None,
+            ..Self::default()
         }
     }
 
@@ -99,8 +100,20 @@ impl Actor {
     }
 
     /// The actor of the running task.
-    pub(crate) fn current() -> Self {
+    #[must_use]
+    pub fn current() -> Self {
         ACTOR.try_with(Self::clone).unwrap_or_default()
+    }
+
+    /// Lets the changes of this actor pass holds, because they are steps of the operation that has the hold, or of a
+    /// change that has its [`Admission`](crate::Admission).
+    #[must_use]
+    pub fn admitted(self) -> Self {
+        Self { is_admitted: true, ..self }
+    }
+
+    pub(crate) fn is_admitted() -> bool {
+        ACTOR.try_with(|actor| actor.is_admitted).unwrap_or(false)
     }
 
     /// Names the user of the running task.

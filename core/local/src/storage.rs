@@ -6,6 +6,7 @@
 //! in a shared S3 bucket.
 
 pub(crate) mod expiry;
+pub(crate) mod holds;
 pub(crate) mod index_demand;
 pub(crate) mod index_duties;
 pub(crate) mod interrupted;
@@ -120,6 +121,7 @@ pub struct LocalStorage {
     /// The users who made recent changes, as long as the ledger has not recorded them.
     pub unsaved_authors: Unsaved,
     pub unrecorded: UnrecordedTags,
+    running_changes: holds::RunningChanges,
     repository_locks: Vec<tokio::sync::Mutex<()>>,
     file_locks: Vec<RwLock<()>>,
     /// Locked for reading while a tag is set to a stored manifest, and for writing while retention removes tags.
@@ -171,6 +173,7 @@ impl LocalStorage {
             statistics,
             unsaved_authors: Unsaved::default(),
             unrecorded: UnrecordedTags::default(),
+            running_changes: holds::RunningChanges::default(),
             file_locks: (0..FILE_LOCKS).map(|_| RwLock::default()).collect(),
             repository_locks: (0..REPOSITORY_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
             expiry: RwLock::default(),

@@ -181,6 +181,7 @@ impl Uploads {
             let upload = self.upload(caller, repository, id).await?;
             let began_ms = upload.begun_ms;
             let _request = self.local.open_uploads.begin_request(id);
+            let _admission = self.local.admit(repository).await?;
             let size = match self.local.store_upload(id, digest, Some(repository)).await {
                 Ok(size) => size,
                 Err(error) => return Err(self.cancel_if_mismatched(id, error).await),
@@ -244,6 +245,7 @@ impl Uploads {
     ) -> Result<(), Error> {
         self.local.writable()?;
         self.require_push(caller, repository)?;
+        let _admission = self.local.admit(repository).await?;
         let local = self.local.clone();
         let repository = repository.clone();
         let digest = digest.clone();

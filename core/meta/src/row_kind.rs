@@ -104,6 +104,10 @@ kinds! {
     ScanKey = "scan/key", Ledger;
     /// The tags of a repository that retention is removing.
     ExpiringTags = "expiring/", Ledger;
+    /// The record of the rename that keeps other changes out of a repository, by its name.
+    Hold = "hold/", Ledger;
+    /// A part of the record of an unfinished purge, by repository, image and id.
+    Purge = "purge/", Ledger;
     /// A `registry::TagConflict`: another member's attempt to move or delete an immutable tag.
     TagConflict = "immutable/conflict/", Ledger;
     /// A `registry::Vote` of this node for a new immutable tag, by repository and tag.

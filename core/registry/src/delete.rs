@@ -179,6 +179,7 @@ impl Deleter {
 
     /// Deletes a manifest with the tags that it has in the ledger. The caller has refreshed the tags.
     async fn delete_with_tags(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        let _admission = self.local.admit(repository).await?;
         let _announced = self.fetcher.names.before_change(repository, Vec::new(), Some(digest)).await?;
         let tags = self.local.view()?.tags_of(repository, digest, NAMED_TAGS_MAX)?;
         let command = Command::DeleteManifest { repository: repository.clone(), digest: digest.clone() };
@@ -245,6 +246,7 @@ impl Deleter {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.local.writable()?;
+            let _admission = self.local.admit(repository).await?;
             let member = if self.fetcher.sources.is_mirrored(repository) {
                 None
             } else {

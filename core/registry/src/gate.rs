@@ -15,7 +15,7 @@ mod lookup;
 mod mount;
 mod names;
 mod read_back;
-mod rename;
+pub(crate) mod rename;
 
 use std::sync::{Arc, LazyLock};
 
@@ -34,7 +34,6 @@ use crate::settings::{PolicyMode, PolicyRule, holds_data};
 
 pub use self::names::Meaning;
 pub use self::read_back::ReadBack;
-pub use self::rename::Renamed;
 
 static OWNER: LazyLock<Caller> = LazyLock::new(Caller::administrator);
 

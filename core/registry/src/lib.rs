@@ -28,6 +28,7 @@ mod layer_source;
 mod layer_urls;
 mod layers;
 mod layout;
+mod operations;
 mod policy;
 mod prefetch;
 mod pulled_images;
@@ -46,6 +47,7 @@ mod session;
 mod settings;
 mod signatures;
 mod sources;
+mod start;
 #[cfg(test)]
 mod tests;
 
@@ -53,7 +55,7 @@ pub use accounts::LedgerAccounts;
 pub use delete::{Deleter, Removed};
 pub use deleted::{Bin, BinContents, BinCursor, DeletedImage, Deletions, Purged, Restored};
 pub use gate::decrypted::{DECRYPTED_PREFIX, Decrypted};
-pub use gate::{Gate, Meaning, MemberRegistry, ReadBack, Renamed};
+pub use gate::{Gate, Meaning, MemberRegistry, ReadBack};
 pub use immutable::conflicts::TagConflict;
 pub use immutable::votes::{Attempt, Vote};
 pub use immutable::{Attestation, ReceivedChange, TagGuard};
@@ -63,6 +65,7 @@ pub use internal::withdrawal::{WITHDRAWN_PREFIX, Withdrawal};
 pub use layer_urls::LayerUrls;
 pub use layers::Indexer;
 pub use layout::LayoutFile;
+pub use operations::holds::Renamed;
 pub use policy::{Encryption, SignatureReport, TrustPolicy, TrustReport, Verdict};
 pub use prefetch::{
     ImagePattern, ImagePatternError, ImagePlan, Matches, PlannedBlob, PrefetchProgress, Prefetcher,

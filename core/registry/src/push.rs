@@ -211,6 +211,7 @@ impl Pusher {
     ) -> Result<PutDone, Error> {
         let repository = &context.repository;
         self.local.writable()?;
+        let _admission = self.local.admit(repository).await?;
 
         // Validate the request, and apply the trust policy and the quotas.
         let tags = wanted_tags(&request)?;
@@ -496,6 +497,7 @@ impl Pusher {
     ) -> BoxFuture<'a, Result<Copies, Error>> {
         Box::pin(async move {
             self.local.writable()?;
+            let _admission = self.local.admit(repository).await?;
             let _announced = self
                 .fetcher
                 .names

@@ -26,6 +26,8 @@ use crate::delete::Deleter;
 use crate::deleted::{Bin, BinMembers, SortedLists};
 use crate::layer_source::LayerSources;
 use crate::layers::Indexer;
+use crate::operations::holds::{Holds, Renamed};
+use crate::operations::{Members, Tasks};
 use crate::policy::TrustPolicy;
 use crate::prefetch::Prefetcher;
 use crate::push::{Pusher, Unacknowledged};
@@ -81,6 +83,8 @@ pub struct Registry {
     retention: Arc<RetentionRules>,
     prefetcher: Arc<Prefetcher>,
     indexer: Arc<Indexer>,
+    /// The clone with which the worker continues operations. The worker ends with the last handle that has this.
+    pub(crate) resumer: Option<Arc<Self>>,
 }
 
 /// The state that a registry shares with the variants that `Registry::with_sources` creates.
@@ -91,6 +95,9 @@ pub(crate) struct Shared {
     pub(crate) recent_pushes: RecentPushes,
     push_observer: Arc<OnceLock<Weak<dyn PushObserver>>>,
     unacknowledged: Arc<Unacknowledged>,
+    pub(crate) members: Members,
+    pub(crate) holds: Arc<Holds>,
+    pub(crate) renames: Tasks<Renamed>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -100,8 +107,7 @@ impl std::fmt::Debug for Registry {
 }
 
 impl Registry {
-    /// Creates a registry. Its background tasks run until [`Registry::stop`], or until the last handle is dropped.
-    pub fn new(parts: Parts<'_>) -> Self {
+    pub(crate) fn build(parts: Parts<'_>) -> Self {
         let Parts { ledger, blobs, runtime, settings, sources, names, metrics } = parts;
         let local = Arc::new(LocalStorage::new(ledger, blobs, runtime, settings.for_storage(), metrics));
         let fetcher = Arc::new(Fetcher::new(local.clone(), NameSync(names), sources, metrics));
@@ -114,10 +120,14 @@ impl Registry {
             recent_pushes: RecentPushes::default(),
             push_observer: Arc::default(),
             unacknowledged: Arc::new(Unacknowledged::new(crate::push::UNACKNOWLEDGED_MAX)),
+            members: Members::new(local.clone(), views.jobs.clone()),
+            holds: Arc::new(Holds { local: local.clone(), jobs: views.jobs.clone() }),
+            renames: Tasks::new("rename"),
         };
         let registry = Self::wire(Arc::new(shared), upkeep, fetcher, Arc::new(views));
         registry.retention.answer_members();
         registry.bin.members.answer_members();
+        registry.shared.holds.answer_members();
         registry
     }
 
@@ -232,6 +242,7 @@ impl Registry {
             retention,
             prefetcher,
             indexer,
+            resumer: None,
         }
     }
 

@@ -69,10 +69,15 @@ operations! {
         [REPOSITORY]
         NoBody => repositories::Removed;
 
-    /// Give a repository another name. Needs the permissions to pull from it, and to push to the new name
+    /// Give a repository another name, or wait for that rename if it is running. Needs the permissions to pull from it, and to push to the new name
     RenameRepository() = Post "/rename", Repository(Delete);
         [REPOSITORY]
         repositories::NewName => repositories::Renamed;
+
+    /// Ask for a running rename to be undone. The response to the rename says whether it was
+    CancelRename() = Post "/rename/cancel", Repository(Delete);
+        [REPOSITORY]
+        repositories::NewName => repositories::CancelledRename;
 
     /// List the deleted images of the repositories to which the caller may push, the latest deletion first
     ListBin() = Get "/bin", List;

@@ -37,8 +37,15 @@ pub struct NewName {
 pub struct Renamed {
     /// The number of tags under the new name.
     pub tags: u64,
-    /// Tags that were pushed to the old name at the last moment. They are in its bin.
+    /// Tags that a member has pushed to the old name while it was cut off. They are in the bin of that name.
     pub in_bin: Vec<Tag>,
+}
+
+/// The result of cancelling a rename.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CancelledRename {
+    /// Whether there was such a rename.
+    pub was_running: bool,
 }
 
 /// One repository.

@@ -49,6 +49,7 @@ pub fn answer<'a>(
             O::DeleteRepository => gc::remove_repository(registry, &call.query).await,
             O::UnreserveName => repositories::unreserve(call).await,
             O::RenameRepository => repositories::rename(call).await,
+            O::CancelRename => repositories::cancel_rename(call).await,
             O::ListBin => bin::answer_list(call).await,
             O::RestoreImages => bin::answer_restore(call).await,
             O::PurgeImages => bin::purge(call).await,

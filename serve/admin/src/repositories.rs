@@ -16,7 +16,7 @@ use dockless_registry::{
 };
 use dockless_rest::operations as op;
 use dockless_rest::repositories::{
-    AdoptedBlob, NewTag, Removed, Renamed, Repositories, SetTag, TagRow, Tags,
+    AdoptedBlob, CancelledRename, NewTag, Removed, Renamed, Repositories, SetTag, TagRow, Tags,
 };
 use http::Response;
 
@@ -217,6 +217,16 @@ pub(super) async fn rename(call: &mut Call<'_>) -> Result<Response<ResponseBody>
     call.require(&to, Action::Push)?;
     let renamed = call.gate().rename(&call.context(&from), &call.context(&to)).await?;
     json::<op::RenameRepository>(&Renamed { tags: renamed.tags, in_bin: renamed.in_bin })
+}
+
+/// `POST rename/cancel?repository=`
+pub(super) async fn cancel_rename(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let from = super::repository(call.query.get("repository").unwrap_or_default())?;
+    let to = super::read::<op::CancelRename>(call).await?.to;
+    call.require(&from, Action::Pull)?;
+    call.require(&to, Action::Push)?;
+    let was_running = call.gate().cancel_rename(&from, &to).await?;
+    json::<op::CancelRename>(&CancelledRename { was_running })
 }
 
 /// `POST repositories/<name>/blobs/<digest>`: takes over the file that the caller put into the store.

@@ -34,7 +34,7 @@ impl Subject {
         use Operation as O;
         let declaration = operation.declaration();
         match (operation, declaration.requires) {
-            (O::AdoptBlob | O::RenameRepository, _) => Self::Addition,
+            (O::AdoptBlob | O::RenameRepository | O::CancelRename, _) => Self::Addition,
             _ if declaration.path.starts_with("/volumes") => Self::Node,
             (O::CancelUploads | O::Collect | O::ShowStatus | O::ShowTrust | O::ListEngines, _)
             | (_, Requirement::Nothing | Requirement::State | Requirement::Operator) => Self::Node,

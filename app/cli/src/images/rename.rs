@@ -1,17 +1,24 @@
 //! `dockless rename`: gives a repository another name, and says which rules and grants that concerns.
 
+use std::time::Duration;
+
 use clap::Args;
-use dockless_config::failure::Failure;
+use dockless_config::failure::{Exit, Failure};
 use dockless_oci::RepositoryName;
 use dockless_oci::target::Target;
 use dockless_registry::access::Pattern;
 use dockless_rest::operations as op;
 use dockless_rest::repositories::{NewName, Renamed};
+use dockless_runtime::Runtime;
 use serde_json::{Value, json};
 
+use super::interruption::Interruptions;
 use crate::NodeArgs;
 use crate::admin_client::{AdminClient, missing};
 use crate::terminal::output;
+
+/// The pause before a cancellation is repeated that has reached the node before its rename.
+const CANCELLED_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// `dockless rename REPOSITORY NEW`.
 #[derive(Args)]
@@ -20,8 +27,9 @@ Tags keep their images, signatures and push times. No layer is copied. The old
 name is deleted, so clients must use the new one. Rules and grants do not follow:
 the command names those that cover only one of the two names.
 
-To undo it, rename the repository back. After an interruption, run the same
-command again.")]
+Pushes to both names wait for the rename. Ctrl-C undoes it, unless the new name is
+complete. After a crash the node goes on with it, and the same command waits for
+its end. To undo it later, rename the repository back.")]
 pub(crate) struct Rename {
     /// The repository
     repository: Target,
@@ -53,10 +61,13 @@ impl Rename {
         let (from, to) = (self.repository.whole()?, self.to.whole()?);
         let mut client = self.node.connect().await?;
         let rules = rules_and_grants(&mut client).await?;
-        let request = op::RenameRepository::at().with("repository", from);
-        let Renamed { tags, in_bin } = match client.without_limit(request, &NewName { to: to.clone() }).await
+        let Renamed { tags, in_bin } = match self.rename(&mut client, from, &NewName { to: to.clone() }).await
         {
             Ok(renamed) => renamed,
+            Err(failure) if failure.exit == Exit::Unreachable => {
+                return Err(failure
+                    .hint("the node goes on with a rename that has begun; the same command waits for it"));
+            }
             Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
         };
         let only_for = |one, other| {
@@ -82,6 +93,44 @@ impl Rename {
                     .hint(format!("it is in the bin: see `dockless bin ls {from}`")))
             }
         }
+    }
+
+    /// Waits for the rename. Ctrl-C cancels it, and its response then says how it has ended.
+    async fn rename(
+        &self,
+        client: &mut AdminClient,
+        from: &RepositoryName,
+        to: &NewName,
+    ) -> Result<Renamed, Failure> {
+        let mut interruptions = Interruptions::catch()?;
+        let mut renaming =
+            Box::pin(client.without_limit(op::RenameRepository::at().with("repository", from), to));
+        if let Some(result) = interruptions.during(&mut renaming).await {
+            return result;
+        }
+        output::note("stopping the rename; press Ctrl-C again to leave without waiting");
+        let stopping = async {
+            tokio::select! {
+                biased;
+                result = renaming => result,
+                Err(failure) = Box::pin(self.cancel(from, to)) => {
+                    Err(Failure::failed(format!("the rename was not stopped, and goes on: {}", failure.message)))
+                }
+            }
+        };
+        let Some(result) = interruptions.during(stopping).await else {
+            return Err(Failure::failed("the rename has not ended: the node finishes it or undoes it")
+                .hint(format!("`dockless tags {from}` shows whether the old name still exists")));
+        };
+        result.inspect(|_| output::note("it was too late to stop the rename"))
+    }
+
+    async fn cancel(&self, from: &RepositoryName, to: &NewName) -> Result<(), Failure> {
+        let mut client = self.node.connect().await?;
+        while !client.without_limit(op::CancelRename::at().with("repository", from), to).await?.was_running {
+            Runtime::real().clock.sleep(CANCELLED_AGAIN_AFTER).await;
+        }
+        Ok(())
     }
 }
 

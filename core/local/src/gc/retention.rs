@@ -327,8 +327,9 @@ impl Pruner {
         // This node's identity in its swarm. `None` outside a swarm and for a mirror, whose tags are only copies.
         let member = if is_mirrored { None } else { self.local.view()?.member()? };
         let mut removed = Vec::new();
-        let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
+        let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms()).admitted();
         for batch in expired_tags.chunks(AT_ONCE) {
+            let _admission = self.local.admit(repository).await?;
             // Lock out concurrent pushes of tags. No lock is needed in a swarm, where the later change wins, or for a
             // mirror, which gets no pushes.
             let _expiring =

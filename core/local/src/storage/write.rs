@@ -217,6 +217,7 @@ impl LocalStorage {
         is_mirrored: bool,
     ) -> Result<(), Error> {
         self.writable()?;
+        let _admission = self.admit(repository).await?;
         let _announced = names.before_change(repository, vec![Reference::Tag(tag.clone())], None).await?;
         let view = self.view()?;
         let recorded = view.tag(repository, tag)?;

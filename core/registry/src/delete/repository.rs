@@ -56,8 +56,19 @@ impl Deleter {
         repository: &'a RepositoryName,
         limit: Duration,
     ) -> BoxFuture<'a, Result<Removed, Error>> {
+        Box::pin(async move {
+            let _admission = self.local.admit(repository).await?;
+            self.delete_admitted(repository, limit).await
+        })
+    }
+
+    fn delete_admitted<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        limit: Duration,
+    ) -> BoxFuture<'a, Result<Removed, Error>> {
         // Give everything that this request deletes the same time, so that the recycle bin treats it as one deletion.
-        let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms());
+        let deletion = Actor::deleting_at(self.local.runtime.clock.unix_ms()).admitted();
         Box::pin(deletion.run(async move {
             self.local.writable()?;
             let (found, completeness) = self.contents.repository(repository).await?.with_gap();

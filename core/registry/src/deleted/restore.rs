@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, Manifest};
+use dockless_local::{Actor, Error, Manifest};
 use dockless_oci::manifest::{ParsedManifest, ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, Reference, Tag};
 use dockless_runtime::BoxFuture;
@@ -45,6 +45,7 @@ impl Bin {
     ) -> BoxFuture<'a, Result<Restored, Error>> {
         Box::pin(async move {
             self.local.writable()?;
+            let _admission = self.local.admit(&context.repository).await?;
             // `missing` lists the nodes of the registry that did not answer. Their bins may have further entries.
             let (entries, missing) = self.entries_of(&context.repository).await?;
             let all = entries.images(self.grace_ms());
@@ -64,7 +65,7 @@ impl Bin {
             for image in chosen {
                 // If the tag now points to another image, restore the old image untagged, unless the request named that
                 // tag. The last argument is the nesting depth, which starts at 0.
-                match restore.restore_image(&image, !is_by_tag, 0).await {
+                match Actor::current().admitted().run(restore.restore_image(&image, !is_by_tag, 0)).await {
                     Ok(()) => restored.images.push(image),
                     Err(Error::TagChanged) => restored.replaced.push(image),
                     Err(Error::ManifestUnknown | Error::BlobUnknown) => restored.lost.push(image),

@@ -5,7 +5,7 @@
 
 use dockless_access::Action;
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, Manifest};
+use dockless_local::{Actor, Error, Manifest};
 use dockless_meta::ImageParts;
 use dockless_meta::command::{Command, PutManifest, Rejection};
 use dockless_oci::manifest::ReferenceKind;
@@ -60,7 +60,8 @@ impl<'a> Gate<'a> {
             self.registry.views.reader.fetch_parts(from, digest).await?;
             // Check again: the policy also applies to the platforms that were just fetched.
             copy.check_all(digest).await?;
-            copy.copy(digest.clone(), DEPTH_MAX).await
+            let _admission = self.registry.local.admit(repository).await?;
+            Actor::current().admitted().run(copy.copy(digest.clone(), DEPTH_MAX)).await
         })
     }
 }

@@ -1,31 +1,36 @@
 //! Renames a repository: copies it to the new name, linking its layers, and then deletes the old name.
 //!
-//! The old repository is deleted only after the new one has everything, so an interruption loses nothing. After an
-//! interruption, one of the two repositories has all tags of the other, and a retry continues from that state.
+//! A rename is an [operation](crate::operations) that holds both names, so nothing else changes them. At any time, one
+//! of them has all images, and the recorded [`Phase`] says which. A rename that fails or is cancelled while it copies
+//! deletes its copies. Once the new name is complete, it only goes forward.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dockless_access::Action;
 use dockless_fetch::RequestContext;
-use dockless_local::{Actor, Error, Freshness, Manifest, scan, signature_subject};
+use dockless_local::{Actor, Error, Freshness, Manifest, scan};
 use dockless_meta::{BinScope, ManifestRecord};
 use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_runtime::BoxFuture;
+use dockless_runtime::{BoxFuture, Job, entropy::hex_id};
 
 use super::Gate;
 use super::copy::Original;
 use crate::dated_tags::DatedTags;
+use crate::operations::Task;
+use crate::operations::holds::{Holds, Phase, Record, Renamed};
 use crate::registry::Registry;
 
-/// The maximum number of copy rounds. Another round follows if pushes have changed the tags meanwhile.
-const ROUNDS_MAX: usize = 5;
-
-/// The time limit for one step of deleting the old name. Steps are repeated until the repository is empty.
+/// The time limit for one step of deleting a name. Steps are repeated until the repository is empty.
 const DELETED_WITHIN: Duration = Duration::from_secs(60);
 
+/// How long a phase is retried while something is unavailable: enough for a member to restart.
+const RETRIED_FOR: Duration = Duration::from_secs(60);
+
+/// The pause between these attempts, and between two questions to the member that runs a rename.
+const PAUSE: Duration = Duration::from_secs(1);
+
 /// The image of a tag, and when it was pushed.
-#[derive(PartialEq, Eq)]
 struct TagTarget {
     image: Digest,
     pushed_ms: Option<u64>,
@@ -33,17 +38,9 @@ struct TagTarget {
 
 type Tags = BTreeMap<Tag, TagTarget>;
 
-/// The result of a rename.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Renamed {
-    /// The number of tags under the new name.
-    pub tags: u64,
-    /// Tags that were pushed to the old name too late to be copied. They are in the old name's recycle bin.
-    pub in_bin: Vec<Tag>,
-}
-
 impl<'a> Gate<'a> {
-    /// Moves all images of `from` to `to`, with their signatures and push times.
+    /// Moves all images of `from` to `to`, with their signatures and push times. Joins that rename if it is running.
+    /// Dropping the future does not stop it.
     pub fn rename(
         self,
         from: &'a RequestContext,
@@ -51,31 +48,44 @@ impl<'a> Gate<'a> {
     ) -> BoxFuture<'a, Result<Renamed, Error>> {
         Box::pin(async move {
             let registry = self.registry;
-            let (mut tags, mut copied) = self.check_rename(&from.repository, &to.repository).await?;
-            for _ in 0..ROUNDS_MAX {
-                Box::pin(self.copy_repository(from, to, &tags, &copied)).await?;
-                let current = tags_of(registry, &from.repository).await?;
-                copied = tags;
-                tags = current;
-                if tags == copied {
-                    let in_bin = Box::pin(delete_copied(registry, &from.repository, &copied)).await?;
-                    let tags = registry.local.view()?.usage(&to.repository)?.tags;
-                    return Ok(Renamed { tags, in_bin });
-                }
-                // Remove the copies of tags that were deleted from the old repository during this round.
-                for tag in copied.keys().filter(|tag| !tags.contains_key(tag)) {
-                    registry.deleter().delete_tag(&to.repository, tag).await?;
-                }
+            let holds = &registry.shared.holds;
+            let (from, to) = (&from.repository, &to.repository);
+            if let Some(record) = self.recorded_rename(from, to).await? {
+                return join(registry, &record).await;
             }
-            Err(Error::Unavailable(format!(
-                "pushes keep changing {}: stop them, remove the copy {}, and try again",
-                from.repository, to.repository
-            )))
+            let record = Record {
+                id: hex_id(&*registry.local.runtime.entropy, 16),
+                from: from.clone(),
+                to: to.clone(),
+                runner: registry.shared.members.settled().await?.own.id,
+                phase: Phase::Holding,
+                is_copy: false,
+                is_cancelled: false,
+            };
+            holds.insert(&record).await?;
+            start(registry, &record).outcome().await
         })
     }
 
-    /// Checks the preconditions, so that the rename does not fail halfway. Returns the tags of `from` and of `to`.
-    async fn check_rename(self, from: &RepositoryName, to: &RepositoryName) -> Result<(Tags, Tags), Error> {
+    /// Asks for a rename to be undone, and returns whether it is running. [`Gate::rename`] tells how it ends.
+    pub fn cancel_rename(
+        self,
+        from: &'a RepositoryName,
+        to: &'a RepositoryName,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let Some(record) = self.recorded_rename(from, to).await? else { return Ok(false) };
+            self.registry.shared.holds.cancel(&record).await?;
+            Ok(true)
+        })
+    }
+
+    /// Checks that the caller may ask for this rename, and returns its record if it has begun.
+    async fn recorded_rename(
+        self,
+        from: &RepositoryName,
+        to: &RepositoryName,
+    ) -> Result<Option<Record>, Error> {
         let registry = self.registry;
         registry.local.writable()?;
         self.require(from, Action::Pull)?;
@@ -90,122 +100,360 @@ impl<'a> Gate<'a> {
                 return Err(Error::Denied(format!("{name} is reserved for a volume or a bucket")));
             }
         }
-        let tags = tags_of(registry, from).await?;
-        let existing = tags_of(registry, to).await?;
-        registry.contents().gather_manifests(from).await?;
-        let usage = registry.local.view()?.usage(from)?;
-        if usage.manifests == 0 && tags.is_empty() {
+        if let Some(cluster) = registry.local.membership() {
+            cluster.catch_up().await?;
+        }
+        Ok(registry.shared.holds.of(from)?.filter(|record| record.from == *from && record.to == *to))
+    }
+}
+
+/// Continues the renames of this node, and reviews those of other members.
+pub(crate) async fn resume(registry: &Registry) -> Result<(), Error> {
+    let holds = &registry.shared.holds;
+    let mut result = Ok(());
+    let mut tasks = Vec::new();
+    for record in holds.all()? {
+        let Some(workers) = registry.shared.members.known()? else { return Ok(()) };
+        if record.runs_here(&workers) {
+            tasks.push((start(registry, &record), record));
+        } else {
+            result = result.and(holds.review(&record, &workers).await);
+        }
+    }
+    for (task, record) in tasks {
+        let outcome = task.outcome().await;
+        if holds.current(&record)?.is_some() {
+            result = result.and(outcome.map(drop));
+        }
+    }
+    result
+}
+
+/// Waits for a recorded rename, whichever member runs it.
+async fn join(registry: &Registry, record: &Record) -> Result<Renamed, Error> {
+    let holds = &registry.shared.holds;
+    while let Some(record) = holds.current(record)? {
+        let workers = registry.shared.members.settled().await?;
+        if record.runs_here(&workers) {
+            return start(registry, &record).outcome().await;
+        }
+        holds.review(&record, &workers).await?;
+        registry.local.runtime.clock.sleep(PAUSE).await;
+    }
+    effect(registry, record).await
+}
+
+fn start(registry: &Registry, record: &Record) -> Task<Renamed> {
+    registry.shared.renames.join_or_start(&registry.local, record.id.clone(), |job| {
+        let rename = Rename { registry: registry.clone(), record: record.clone(), job };
+        Box::pin(Actor::current().admitted().run(async move { rename.run().await }))
+    })
+}
+
+/// The result of a rename, as the two repositories show it.
+async fn effect(registry: &Registry, Record { from, to, .. }: &Record) -> Result<Renamed, Error> {
+    let old = Snapshot::of(registry, from).await?;
+    let new = Snapshot::of(registry, to).await?;
+    if !old.is_empty() {
+        return Err(Error::Unavailable(format!(
+            "the rename has ended, but {from} has images: see `dockless tags`"
+        )));
+    }
+    if new.is_empty() {
+        return Err(Error::NameUnknown);
+    }
+    Ok(Renamed { tags: new.tags.len() as u64, in_bin: Vec::new() })
+}
+
+/// The steps of a rename that this node runs. They have the owner's permissions, because they outlast the request.
+struct Rename {
+    registry: Registry,
+    record: Record,
+    job: Job,
+}
+
+impl Rename {
+    fn holds(&self) -> &Holds {
+        &self.registry.shared.holds
+    }
+
+    async fn run(&self) -> Result<Renamed, Error> {
+        let Record { from, to, .. } = &self.record;
+        let mut cause = None;
+        while let Some(record) = self.holds().current(&self.record)? {
+            match record.phase {
+                Phase::Holding => match Box::pin(self.begin(&record)).await {
+                    Ok(()) => self.enter(Phase::Copying).await?,
+                    Err(error) => return self.end(Err(error)).await,
+                },
+                Phase::Copying => match self.retrying(&record, || Box::pin(self.copy())).await {
+                    Ok(()) => self.enter(Phase::Deleting).await?,
+                    Err(error) => {
+                        tracing::warn!(%from, %to, %error, "a rename has stopped; deleting its copies");
+                        cause = Some(error);
+                        self.enter(Phase::Undoing).await?;
+                    }
+                },
+                Phase::Deleting => {
+                    let result = self.retrying(&record, || Box::pin(self.delete_old_name())).await;
+                    return self.end_unless_passing(result, to, from).await;
+                }
+                Phase::Undoing => {
+                    let result = self.retrying(&record, || Box::pin(self.delete_copies())).await;
+                    self.end_unless_passing(result, from, to).await?;
+                    return Err(cause.unwrap_or_else(|| self.stopped()));
+                }
+            }
+        }
+        effect(&self.registry, &self.record).await
+    }
+
+    async fn enter(&self, phase: Phase) -> Result<(), Error> {
+        self.holds().update(&self.record, |record| Some(Record { phase, ..record })).await?;
+        Ok(self.registry.local.ledger.until_saved().await?)
+    }
+
+    async fn end<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        self.holds().release_everywhere(&self.record).await?;
+        self.registry.local.ledger.until_saved().await?;
+        result
+    }
+
+    /// Ends the rename after its last phase, unless that has failed for a reason that may pass.
+    async fn end_unless_passing<T>(
+        &self,
+        result: Result<T, Error>,
+        complete: &RepositoryName,
+        rest: &RepositoryName,
+    ) -> Result<T, Error> {
+        match result {
+            Ok(done) => self.end(Ok(done)).await,
+            Err(error @ (Error::Denied(_) | Error::TagImmutable)) => {
+                self.end(Err(Error::Denied(format!("the rename has ended without deleting {rest}: {error}"))))
+                    .await
+            }
+            Err(error) => Err(Error::Unavailable(format!(
+                "{complete} has all images, but {rest} is not deleted yet ({error}); the node keeps trying, and both \
+                 take no pushes until then"
+            ))),
+        }
+    }
+
+    /// Runs a phase, which begins anew while something is unavailable.
+    async fn retrying<'a, T>(
+        &'a self,
+        record: &Record,
+        phase: impl Fn() -> BoxFuture<'a, Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let clock = &self.registry.local.runtime.clock;
+        let mut first_failure = None;
+        loop {
+            // A member may have joined or returned since the last phase.
+            let result = match self.hold(record).await {
+                Ok(()) => phase().await,
+                Err(error) => Err(error),
+            };
+            let now = clock.monotonic();
+            let is_passing = matches!(result, Err(Error::Unavailable(_)));
+            if !is_passing || now >= *first_failure.get_or_insert(now) + RETRIED_FOR {
+                return result;
+            }
+            clock.sleep(PAUSE).await;
+        }
+    }
+
+    async fn hold(&self, record: &Record) -> Result<(), Error> {
+        let workers = self.registry.shared.members.settled().await?;
+        self.holds().hold_everywhere(record, &workers).await
+    }
+
+    fn stopped(&self) -> Error {
+        Error::Denied(format!(
+            "the rename was stopped: {} keeps its name and all its images",
+            self.record.from
+        ))
+    }
+
+    fn check_not_cancelled(&self) -> Result<(), Error> {
+        let record = self.holds().current(&self.record)?;
+        if record.is_none_or(|record| record.is_cancelled) { Err(self.stopped()) } else { Ok(()) }
+    }
+
+    /// Holds both names, and checks the preconditions.
+    async fn begin(&self, record: &Record) -> Result<(), Error> {
+        let registry = &self.registry;
+        let Record { from, to, .. } = record;
+        self.hold(record).await?;
+        let old = Snapshot::of(registry, from).await?;
+        if old.is_empty() {
             return Err(Error::NameUnknown);
         }
-        if let Some(tag) = tags.keys().find(|tag| registry.local.settings().is_immutable(from, tag)) {
+        if let Some(tag) = old.tags.keys().find(|tag| registry.local.settings().is_immutable(from, tag)) {
             return Err(Error::Denied(format!(
                 "{from}:{tag} is immutable, so it cannot leave that name: change the rule, or use `dockless copy`"
             )));
         }
-        // The target may have tags only if they look like the result of an interrupted rename.
-        if !has_all(&tags, &existing) && !has_all(&existing, &tags) {
-            return Err(Error::Denied(format!("{to} exists already: remove it, or choose another name")));
+        if !Snapshot::of(registry, to).await?.is_empty() {
+            return Err(Error::Denied(format!("{to} exists already: choose another name")));
         }
         // Check the size only if some quota applies to the new name but not to the old one.
-        if existing.is_empty() && registry.upkeep.quotas.differ(from, to) {
-            registry.check_quota(to, usage.bytes).await?;
+        if registry.upkeep.quotas.differ(from, to) {
+            let bytes = registry.local.view()?.usage(from)?.bytes;
+            registry.check_quota(to, bytes).await?;
         }
-        Ok((tags, existing))
+        self.check_not_cancelled()
     }
 
-    /// Copies all manifests that are not yet due for garbage collection, and then sets `tags` in `to`. `copied` lists
-    /// the tags that `to` already has.
-    async fn copy_repository(
-        self,
-        from: &RequestContext,
-        to: &RequestContext,
-        tags: &Tags,
-        copied: &Tags,
-    ) -> Result<(), Error> {
-        let registry = self.registry;
-        let local = &self.registry.local;
-        registry.contents().gather_manifests(&from.repository).await?;
-        let view = local.view()?;
+    /// Copies what the new name lacks, and then checks that it has everything.
+    async fn copy(&self) -> Result<(), Error> {
+        let registry = &self.registry;
+        let local = &registry.local;
+        let Record { from, to, .. } = &self.record;
+        let old = Snapshot::of(registry, from).await?;
+        self.require_only_copies().await?;
+        let source = RequestContext::by_owner(from);
+        self.job.begin_step("images copied", Some(old.images.len() as u64));
+        // Copies with immutable tags cannot be deleted, so such a rename cannot be cancelled.
+        let can_be_undone = !old.tags.keys().any(|tag| local.settings().is_immutable(to, tag));
+        for image in old.images.iter().chain(old.tags.values().map(|target| &target.image)) {
+            if can_be_undone {
+                self.check_not_cancelled()?;
+            }
+            if local.view()?.manifest_head(to, image)?.is_none() {
+                registry.owner_gate().copy_image(&source, to, image, Original::IsDeleted).await?;
+                self.job.advance(1);
+            }
+        }
+        let mut oldest_first = Vec::from_iter(&old.tags);
+        oldest_first.sort_by_key(|(_, target)| target.pushed_ms);
+        self.job.begin_step("tags set", Some(old.tags.len() as u64));
+        let target = RequestContext::by_owner(to);
+        let mut new_tags = DatedTags::new(&registry.pusher, &target);
+        for (tag, TagTarget { image, pushed_ms }) in oldest_first {
+            if can_be_undone {
+                self.check_not_cancelled()?;
+            }
+            let record = local.view()?.manifest_record(to, image)?;
+            let ManifestRecord { digest, media_type, bytes, .. } = record.ok_or(Error::ManifestUnknown)?;
+            new_tags.set(Manifest { digest, media_type, bytes }, tag, *pushed_ms, None).await?;
+            self.job.advance(1);
+        }
+        registry.fetcher.names.replicated(to).await?;
+        local.ledger.until_saved().await?;
+
+        let old = Snapshot::of(registry, from).await?;
+        let new = Snapshot::of(registry, to).await?;
+        let mut is_complete = old.tag_missing_in(&new).is_none();
+        for image in &old.images {
+            is_complete &= local.view()?.manifest_head(to, image)?.is_some();
+        }
+        if !is_complete {
+            return Err(Error::Unavailable(format!(
+                "{from} keeps changing at a member that was away: try again"
+            )));
+        }
+        if can_be_undone { self.check_not_cancelled() } else { Ok(()) }
+    }
+
+    /// Checks that the old name has each tagged image of the new one. A record from a restored backup may be outdated.
+    async fn require_only_copies(&self) -> Result<(), Error> {
+        let Record { from, to, .. } = &self.record;
+        self.registry.contents().gather_manifests(from).await?;
+        for (tag, target) in Snapshot::of(&self.registry, to).await?.tags {
+            if self.registry.local.view()?.manifest_head(from, &target.image)?.is_none() {
+                return Err(Error::Denied(format!("{to}:{tag} has an image that {from} lacks")));
+            }
+        }
+        Ok(())
+    }
+
+    async fn delete_copies(&self) -> Result<(), Error> {
+        self.require_only_copies().await?;
+        self.delete(&self.record.to).await
+    }
+
+    async fn delete_old_name(&self) -> Result<Renamed, Error> {
+        let registry = &self.registry;
+        let Record { from, to, .. } = &self.record;
+        let new = Snapshot::of(registry, to).await?;
+        if let Some(tag) = Snapshot::of(registry, from).await?.tag_missing_in(&new) {
+            return Err(Error::Denied(format!("{from}:{tag} has an image that {to}:{tag} lacks")));
+        }
+        let began_ms = registry.local.runtime.clock.unix_ms();
+        Actor::deleting_at(began_ms).run(self.delete(from)).await?;
+        let mut deleted = registry.bin().list(&BinScope::Repository(from.clone()), &|_| true).await?.images;
+        deleted.retain(|image| {
+            let copy = image.tag.as_ref().and_then(|tag| new.tags.get(tag));
+            let was_copied = copy.is_some_and(|copy| copy.image == image.digest);
+            image.deleted_ms >= began_ms && !was_copied
+        });
+        let in_bin = deleted.into_iter().filter_map(|image| image.tag).collect();
+        Ok(Renamed { in_bin, ..effect(registry, &self.record).await? })
+    }
+
+    async fn delete(&self, repository: &RepositoryName) -> Result<(), Error> {
+        self.job.begin_step("images deleted", None);
+        loop {
+            match self.registry.deleter().delete_repository(repository, DELETED_WITHIN).await {
+                Ok(removed) if !removed.complete => self.job.advance(removed.manifests as usize),
+                Ok(_) | Err(Error::NameUnknown) => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// What a repository has, on all members together.
+struct Snapshot {
+    tags: Tags,
+    /// The manifests that no index lists, except those that are due for garbage collection.
+    images: Vec<Digest>,
+    has_manifests: bool,
+}
+
+impl Snapshot {
+    /// Fails if another node that may have newer tags does not answer.
+    async fn of(registry: &Registry, repository: &RepositoryName) -> Result<Self, Error> {
+        if let Some(names) = &registry.fetcher.names.0 {
+            // The list below may reuse an answer from before the hold.
+            names.refresh_completely(repository).await;
+        }
+        registry.contents().gather_manifests(repository).await?;
+        let freshness = registry.contents().repository(repository).await?.complete()?.1;
+        if freshness != Freshness::Current {
+            let why = format!("a member that does not answer may have newer tags of {repository}: try again");
+            return Err(Error::Unavailable(why));
+        }
+        let view = registry.local.view()?;
+        let mut tags = Tags::new();
+        let page = |after: Option<&(Tag, Digest)>, limit| {
+            view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
+        };
+        for row in scan(page) {
+            let (tag, image) = row?;
+            let pushed_ms = view.tagged_since(repository, &tag, &image)?;
+            tags.insert(tag, TagTarget { image, pushed_ms });
+        }
+        let now_ms = registry.local.runtime.clock.unix_ms();
         let mut images = Vec::new();
-        for digest in scan(|after, limit| view.manifests(&from.repository, after, limit)) {
+        for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
             let digest = digest?;
-            let lifetime = registry.replicas.lifetime(&view, &from.repository, &digest)?;
-            let is_garbage =
-                lifetime.is_some_and(|lifetime| lifetime.until_ms <= local.runtime.clock.unix_ms());
-            // Referenced manifests are skipped: they are copied with their index.
-            if !is_garbage && view.referenced_by(&from.repository, &digest)?.is_none() {
+            let lifetime = registry.replicas.lifetime(&view, repository, &digest)?;
+            let is_garbage = lifetime.is_some_and(|lifetime| lifetime.until_ms <= now_ms);
+            if !is_garbage && view.referenced_by(repository, &digest)?.is_none() {
                 images.push(digest);
             }
         }
-        drop(view);
-        for image in &images {
-            self.copy_image(from, &to.repository, image, Original::IsDeleted).await?;
-        }
-        let mut oldest_first = Vec::from_iter(tags);
-        oldest_first.sort_by_key(|(_, target)| target.pushed_ms);
-        let mut new_tags = DatedTags::new(&registry.pusher, to);
-        for (tag, TagTarget { image, pushed_ms }) in oldest_first {
-            if local.view()?.manifest_head(&to.repository, image)?.is_none() {
-                self.copy_image(from, &to.repository, image, Original::IsDeleted).await?;
-            }
-            let record = local.view()?.manifest_record(&to.repository, image)?;
-            let ManifestRecord { digest, media_type, bytes, .. } = record.ok_or(Error::ManifestUnknown)?;
-            let replaced = copied.get(tag).map(|earlier| earlier.image.clone());
-            new_tags.set(Manifest { digest, media_type, bytes }, tag, *pushed_ms, replaced).await?;
-        }
-        registry.fetcher.names.replicated(&to.repository).await?;
-        Ok(local.ledger.until_saved().await?)
+        Ok(Self { tags, images, has_manifests: view.usage(repository)?.manifests > 0 })
     }
-}
 
-/// All tags of a repository. Fails if another node that may have newer tags does not answer.
-async fn tags_of(registry: &Registry, repository: &RepositoryName) -> Result<Tags, Error> {
-    let freshness = registry.contents().repository(repository).await?.complete()?.1;
-    if freshness != Freshness::Current {
-        let why = format!("a member that does not answer may have newer tags of {repository}: try again");
-        return Err(Error::Unavailable(why));
+    fn is_empty(&self) -> bool {
+        self.tags.is_empty() && !self.has_manifests
     }
-    let view = registry.local.view()?;
-    let mut tags = Tags::new();
-    let page = |after: Option<&(Tag, Digest)>, limit| {
-        view.tags(repository, after.map(|(tag, _)| tag.as_str()), limit)
-    };
-    for row in scan(page) {
-        let (tag, image) = row?;
-        let pushed_ms = view.tagged_since(repository, &tag, &image)?;
-        tags.insert(tag, TagTarget { image, pushed_ms });
+
+    /// A tag that `other` lacks, or has with another image.
+    fn tag_missing_in(&self, other: &Self) -> Option<&Tag> {
+        let is_missing = |tag, image| other.tags.get(tag).map(|target| &target.image) != Some(image);
+        self.tags.iter().find(|(tag, target)| is_missing(*tag, &target.image)).map(|(tag, _)| tag)
     }
-    Ok(tags)
-}
-
-/// Whether `whole` has each tag of `part` with the same image and push time. An interrupted rename leaves the two
-/// repositories in that state.
-fn has_all(whole: &Tags, part: &Tags) -> bool {
-    part.iter().all(|(tag, in_part)| {
-        let Some(in_whole) = whole.get(tag) else { return false };
-        let may_differ_in_time =
-            signature_subject(tag).is_some() || in_part.pushed_ms.is_none() || in_whole.pushed_ms.is_none();
-        in_part.image == in_whole.image && (may_differ_in_time || in_part.pushed_ms == in_whole.pushed_ms)
-    })
-}
-
-/// Deletes a repository. Returns the tags that were deleted with it but are missing from `copied`.
-async fn delete_copied(
-    registry: &Registry,
-    repository: &RepositoryName,
-    copied: &Tags,
-) -> Result<Vec<Tag>, Error> {
-    let began_ms = registry.local.runtime.clock.unix_ms();
-    let deleting = async {
-        while !registry.deleter().delete_repository(repository, DELETED_WITHIN).await?.complete {}
-        Ok::<_, Error>(())
-    };
-    Actor::deleting_at(began_ms).run(deleting).await?;
-    let mut deleted = registry.bin().list(&BinScope::Repository(repository.clone()), &|_| true).await?.images;
-    deleted.retain(|image| {
-        let copy = image.tag.as_ref().and_then(|tag| copied.get(tag));
-        let was_copied = copy.is_some_and(|copy| copy.image == image.digest);
-        image.deleted_ms >= began_ms && !was_copied
-    });
-    Ok(deleted.into_iter().filter_map(|image| image.tag).collect())
 }

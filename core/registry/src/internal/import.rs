@@ -28,6 +28,7 @@ impl InternalRegistry {
             let local = &self.local;
             let Manifest { digest, media_type, bytes } = manifest;
             local.writable()?;
+            let _admission = local.admit(repository).await?;
             let (tags, only_if): (Vec<Tag>, Vec<TagCondition>) = tag.into_iter().unzip();
             // Fetch the tag's latest change from the other nodes, so that this change becomes the latest.
             let names = tags.iter().cloned().map(Reference::Tag).collect();

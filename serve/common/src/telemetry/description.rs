@@ -248,6 +248,9 @@ impl Facts<'_> {
             O::RenameRepository => {
                 Change::Single(Kind::RepositoryRename, ("rename", "renamed"), self.repository().to_owned())
             }
+            O::CancelRename => {
+                upkeep(("cancel", "cancelled"), &format!("the rename of {}", self.repository()))
+            }
             O::UnreserveName => upkeep(("free", "freed"), &format!("the name {}", self.repository())),
             O::RestoreImages => self.of_bin(Kind::ImageRestore, RESTORE),
             O::PurgeImages => self.of_bin(Kind::ImagePurge, ("purge", "purged")),
