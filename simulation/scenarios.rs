@@ -11,6 +11,7 @@ mod mirrors;
 mod names;
 mod objects;
 mod partitions;
+mod operations;
 mod reconnections;
 mod releases;
 mod removals;

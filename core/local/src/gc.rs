@@ -18,6 +18,7 @@ mod files;
 pub mod forecast;
 pub mod plan;
 mod pulled;
+pub mod remains;
 pub mod retention;
 mod untagged;
 pub mod use_log;

@@ -8,6 +8,8 @@
 mod entries;
 mod members;
 mod pages;
+mod purge;
+mod purge_record;
 mod restore;
 
 use std::collections::BTreeSet;
@@ -16,18 +18,20 @@ use std::time::Duration;
 
 use dockless_contents::Authors;
 use dockless_fetch::Fetcher;
-use dockless_local::gc::bin::PurgedHere;
 use dockless_local::gc::millis;
 use dockless_local::{Error, LocalStorage};
 use dockless_meta::{BinContent, BinEntry, BinScope, ImageChange, View};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
 
 use self::entries::{Entries, restore_times};
 pub(crate) use self::members::BinMembers;
 pub use self::pages::BinCursor;
 pub(crate) use self::pages::SortedLists;
+pub use self::purge::Purged;
+pub(crate) use self::purge::Purges;
 pub use self::restore::Restored;
 use crate::push::Pusher;
 use crate::retention::RetentionRules;
@@ -37,7 +41,7 @@ const REFRESHED_AT_ONCE: usize = 16;
 
 /// A tag or an untagged image that was deleted. The image's platform manifests and signatures are not listed
 /// separately.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DeletedImage {
     /// The repository from which the image was deleted.
     pub repository: RepositoryName,
@@ -81,28 +85,17 @@ pub enum Deletions {
     Since(u64),
 }
 
-/// The result of a purge.
-#[derive(Debug)]
-pub struct Purged {
-    /// The purged images, as the bin had listed them.
-    pub images: Vec<DeletedImage>,
-    /// The size of the deleted files, on all members together.
-    pub bytes: u64,
-    /// The manifests and blobs of these images that some member still has, because something else needs them.
-    pub kept: BTreeSet<Digest>,
-    /// The members that have not confirmed the purge, each with the reason.
-    pub missing: Vec<String>,
-}
-
 /// Lists, restores and purges deleted images. Its methods check no permission.
+#[derive(Clone)]
 pub struct Bin {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) members: Arc<BinMembers>,
     pub(crate) authors: Arc<Authors>,
-    pub(crate) sorted: SortedLists,
+    pub(crate) sorted: Arc<SortedLists>,
     pub(crate) pusher: Arc<Pusher>,
     pub(crate) retention: Arc<RetentionRules>,
+    pub(crate) purges: Arc<Purges>,
 }
 
 impl Bin {
@@ -129,57 +122,6 @@ impl Bin {
         self.authors
             .of_deletions(images.iter().map(|image| (change(image), image.deleted_ms)).collect())
             .await
-    }
-
-    /// Removes a deleted image from all members for good. Without a `reference`, removes all deleted images of the
-    /// repository.
-    ///
-    /// Fails with [`Error::ManifestUnknown`] if the bin has no such image.
-    pub fn purge<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        reference: Option<&'a Reference>,
-    ) -> BoxFuture<'a, Result<Purged, Error>> {
-        Box::pin(async move {
-            self.local.writable()?;
-            let (entries, missing) = self.entries_of(repository).await?;
-            let mut images = entries.images(self.grace_ms());
-            let digests = match reference {
-                Some(reference) => {
-                    let digests = entries.digests_of(reference);
-                    if digests.is_empty() {
-                        return Err(unknown(&missing));
-                    }
-                    images.retain(|image| digests.contains(&image.digest));
-                    Some(digests)
-                }
-                None => None,
-            };
-            let deleted_ms = images.iter().map(|image| image.deleted_ms).max().unwrap_or(0);
-            let mut purged = Purged { images, bytes: 0, kept: BTreeSet::new(), missing: Vec::new() };
-            let mut parts = BTreeSet::new();
-            // Purge in two rounds. The first round collects the manifests and blobs (`parts`) of the images from all
-            // members. The second round sends that list, because a member that has pulled only some of an image cannot
-            // tell by itself what belongs to the image.
-            for _ in 0..2 {
-                let (answers, missing) =
-                    self.members.purge(repository, digests.as_ref(), &parts, deleted_ms).await?;
-                // In the second round, the new answers replace what the first round reported as kept.
-                if !parts.is_empty() {
-                    purged.kept.retain(|digest| !parts.contains(digest));
-                }
-                for PurgedHere { content, kept, bytes } in answers {
-                    parts.extend(content);
-                    purged.kept.extend(kept);
-                    purged.bytes += bytes;
-                }
-                purged.missing = missing;
-            }
-            if parts.is_empty() {
-                return Err(unknown(&purged.missing));
-            }
-            Ok(purged)
-        })
     }
 
     fn grace_ms(&self) -> u64 {

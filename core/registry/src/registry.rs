@@ -23,7 +23,7 @@ use dockless_store::BlobStore;
 
 use crate::decryption::DecryptionCache;
 use crate::delete::Deleter;
-use crate::deleted::{Bin, BinMembers, SortedLists};
+use crate::deleted::{Bin, BinMembers, Purges};
 use crate::layer_source::LayerSources;
 use crate::layers::Indexer;
 use crate::operations::holds::{Holds, Renamed};
@@ -98,6 +98,7 @@ pub(crate) struct Shared {
     pub(crate) members: Members,
     pub(crate) holds: Arc<Holds>,
     pub(crate) renames: Tasks<Renamed>,
+    purges: Arc<Purges>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -123,6 +124,7 @@ impl Registry {
             members: Members::new(local.clone(), views.jobs.clone()),
             holds: Arc::new(Holds { local: local.clone(), jobs: views.jobs.clone() }),
             renames: Tasks::new("rename"),
+            purges: Arc::new(Purges::new()),
         };
         let registry = Self::wire(Arc::new(shared), upkeep, fetcher, Arc::new(views));
         registry.retention.answer_members();
@@ -205,10 +207,11 @@ impl Registry {
             local: local.clone(),
             fetcher: fetcher.clone(),
             members: Arc::new(members),
-            sorted: SortedLists::default(),
+            sorted: Arc::default(),
             authors: views.shared.authors.clone(),
             pusher: pusher.clone(),
             retention: retention.clone(),
+            purges: shared.purges.clone(),
         });
         let prefetcher = Arc::new(Prefetcher {
             fetcher: fetcher.clone(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dockless_local::Error;
 use dockless_runtime::Backoff;
 
 use crate::gate::rename;
@@ -21,10 +22,16 @@ impl Registry {
         let resumer = Arc::new(registry.clone());
         let worker = registry.local.worker("continuing interrupted operations", RESUMED_EVERY);
         worker.first_after(Duration::from_secs(1)).retrying(BACKOFF).spawn(&resumer, |registry| async move {
-            let result = Box::pin(rename::resume(&registry)).await;
+            let result = Box::pin(registry.resume_operations()).await;
             registry.local.ignoring_outage(result)
         });
         registry.resumer = Some(resumer);
         registry
+    }
+
+    async fn resume_operations(&self) -> Result<(), Error> {
+        let renamed = rename::resume(self).await;
+        let Some(workers) = self.shared.members.known()? else { return renamed };
+        renamed.and(self.bin().resume_purges(&workers).await)
     }
 }

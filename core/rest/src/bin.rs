@@ -103,8 +103,20 @@ pub struct Purged {
     pub purged: Vec<DeletedImage>,
     /// The size of the deleted files, on all members together.
     pub bytes: u64,
-    /// Manifests and layers of these images that stay, because another image, a push or a pull needs them.
+    /// Manifests and layers of these images that some member still has.
     pub kept: Vec<Digest>,
+    /// Those of `kept` that no tag and no other repository needs. The purge is incomplete unless this is empty.
+    #[serde(default)]
+    pub exposed: Vec<ExposedContent>,
     /// The members that have not confirmed it, each with the reason.
     pub missing: Vec<String>,
+}
+
+/// A manifest or layer that a purge has left.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ExposedContent {
+    /// The manifest or layer.
+    pub digest: Digest,
+    /// An untagged image that has it, such as an earlier image of the purged tag; null if there is none.
+    pub image: Option<Digest>,
 }

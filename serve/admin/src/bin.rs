@@ -6,7 +6,7 @@ use dockless_common::error::ApiError;
 use dockless_common::lists::warn_if_partial;
 use dockless_oci::{ErrorCode, Reference, RepositoryName};
 use dockless_registry::{BinCursor, BinScope, Deletions, Error};
-use dockless_rest::bin::{BinPage, DeletedImage, Purged, Restore, Restored};
+use dockless_rest::bin::{BinPage, DeletedImage, ExposedContent, Purged, Restore, Restored};
 use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 
@@ -122,6 +122,7 @@ pub(super) async fn purge(call: &mut Call<'_>) -> Result<Response<ResponseBody>,
         purged: rows(done.images),
         bytes: done.bytes,
         kept: done.kept.into_iter().collect(),
+        exposed: done.exposed.into_iter().map(|(digest, image)| ExposedContent { digest, image }).collect(),
         missing: shown(call, done.missing),
     })
 }

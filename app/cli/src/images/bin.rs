@@ -1,6 +1,6 @@
 //! `dockless bin`: lists deleted images, restores them, or removes them for good.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use dockless_config::failure::{Exit, Failure};
@@ -11,6 +11,7 @@ use dockless_rest::bin::{self, BinPage, DeletedImage, Purged, Restored};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
+use super::interruption::Interruptions;
 use crate::NodeArgs;
 use crate::admin_client::AdminClient;
 use crate::admin_client::pages::Pages;
@@ -71,9 +72,10 @@ struct Restore {
 
 #[derive(Args)]
 #[command(after_help = "\
-Remove the image with `dockless rm` first. What other images need stays, and is
-named. The command exits with 1 if the image itself stays, or if a member does not
-answer. It does not reach backups, agents, guests and engines.")]
+Remove the image with `dockless rm` first. What tagged images and other repositories
+need stays, and is named. The command exits with 1 if anything else stays, or if a
+member does not answer. That member does its part when it is back, and the same
+command confirms it. It does not reach backups, agents, guests and engines.")]
 struct Purge {
     /// REPOSITORY:TAG, REPOSITORY@DIGEST, or REPOSITORY for all of its bin
     #[arg(value_name = "TARGET")]
@@ -262,8 +264,11 @@ impl Purge {
             terminal::ask_if_possible(&format!("Remove {what} for good?"), false)?;
         }
         let request = bin::Purge { image: reference.as_ref().map(ToString::to_string) };
-        let purged =
-            client.without_limit(op::PurgeImages::at().with("repository", repository), &request).await;
+        let purging = client.without_limit(op::PurgeImages::at().with("repository", repository), &request);
+        let Some(purged) = Interruptions::catch()?.during(purging).await else {
+            return Err(Failure::failed("the purge was not stopped: the node goes on with it")
+                .hint("the same command waits for its end"));
+        };
         let purged: Purged = purged.map_err(|failure| match failure.exit {
             Exit::NotFound => failure.hint("only deleted images are purged: run `dockless rm` first"),
             _ => failure,
@@ -273,15 +278,13 @@ impl Purge {
         if self.node.json {
             output::json(&purged)?;
         } else {
-            for image in gone {
-                output::line(&format!("purged {}", image.name()))?;
+            if purged.exposed.is_empty() && purged.missing.is_empty() {
+                for image in gone {
+                    output::line(&format!("purged {}", image.name()))?;
+                }
             }
             output::line(&format!("{} freed", output::size(purged.bytes)))?;
-            for digest in &purged.kept {
-                output::note(&format!(
-                    "{digest} stays, because another image, also one in the bin, or a push needs it"
-                ));
-            }
+            explain_kept(repository, &purged);
         }
         if let Some(image) = staying.first() {
             let by_digest = format!("{repository}@{}", image.digest);
@@ -294,8 +297,32 @@ impl Purge {
                 "not all members have purged it ({})",
                 purged.missing.join("; ")
             ))
-            .hint("run the command again when they are back, or `dockless gc --now` on each of them"));
+            .hint("they do their part when they are back; the same command then confirms it"));
         }
-        Ok(())
+        if purged.exposed.is_empty() {
+            return Ok(());
+        }
+        let hint = match purged.exposed.iter().find_map(|content| content.image.as_ref()) {
+            Some(image) => format!(
+                "remove and purge each image that is named, as with `dockless rm {repository}@{image}` and `dockless \
+                 bin purge {repository}@{image}`; then run this command again"
+            ),
+            None => format!(
+                "`dockless bin purge {repository}` also purges the other deleted images; then run this command again"
+            ),
+        };
+        Err(Failure::failed(format!("the registry still has content of {}", self.target)).hint(hint))
+    }
+}
+
+fn explain_kept(repository: &RepositoryName, purged: &Purged) {
+    let exposed = BTreeMap::from_iter(purged.exposed.iter().map(|content| (&content.digest, &content.image)));
+    for digest in &purged.kept {
+        let why = match exposed.get(digest) {
+            None => "a tagged image or another repository needs it".to_owned(),
+            Some(Some(image)) => format!("the untagged image {repository}@{image} has it"),
+            Some(None) => "another deleted image needs it, or it has just been pushed or pulled".to_owned(),
+        };
+        output::note(&format!("{digest} stays, because {why}"));
     }
 }

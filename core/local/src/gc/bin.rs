@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dockless_meta::{BinContent, BinEntry, BinScope, Command, Keeper, Unused, UnusedCause, View};
+use dockless_meta::{BinContent, BinEntry, BinScope, Command, Keeper, OrphanBlob, Unused, UnusedCause, View};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{BoxFuture, CacheEntry, Evictable, async_trait};
@@ -46,6 +46,17 @@ pub struct PurgedHere {
     pub bytes: u64,
 }
 
+/// What a purge would cover on one node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PurgePlan {
+    /// The manifests and blobs that the request names.
+    pub images: BTreeSet<Digest>,
+    /// The content of the images that no other image in the bin needs.
+    pub parts: BTreeSet<Digest>,
+    /// The rest of their content.
+    pub shared: BTreeSet<Digest>,
+}
+
 /// Works on the bin in this node's ledger (its metadata database).
 pub struct LocalBin {
     local: Arc<LocalStorage>,
@@ -67,8 +78,8 @@ struct BinSize {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfUsed {
     Keep,
-    /// Content stays only if a push has asked for it after `deleted_ms`, the time of the deletion. An earlier push that
-    /// is still running fails when it sends its manifest.
+    /// Content stays only if it was pushed, or a push has asked for it, after `deleted_ms`. An earlier push that is
+    /// still running fails when it sends its manifest.
     Remove {
         deleted_ms: u64,
     },
@@ -178,6 +189,9 @@ impl Run<'_> {
             {
                 due.push(blob);
             }
+        }
+        if let IfUsed::Remove { deleted_ms } = if_used {
+            due.retain(|unused| unused.cause != UnusedCause::Pushed || unused.since_ms <= deleted_ms);
         }
         Ok(due)
     }
@@ -295,22 +309,37 @@ impl LocalBin {
         parts: &BTreeSet<Digest>,
     ) -> Result<(BTreeSet<Digest>, BTreeSet<Digest>), Error> {
         self.local.writable()?;
+        let PurgePlan { parts: unneeded, shared, .. } =
+            self.plan_purge(repository, Some(images), parts).await?;
+        forget(&self.local, repository, &(&unneeded | images), u64::MAX).await?;
+        Ok((&unneeded | &shared, unneeded))
+    }
+
+    /// What [`LocalBin::purge`] would cover. Changes nothing.
+    pub async fn plan_purge(
+        &self,
+        repository: &RepositoryName,
+        images: Option<&BTreeSet<Digest>>,
+        parts: &BTreeSet<Digest>,
+    ) -> Result<PurgePlan, Error> {
+        let images = match images {
+            Some(images) => images.clone(),
+            None => self.entries_of(repository)?.into_iter().map(|entry| entry.digest).collect(),
+        };
         let view = self.local.view()?;
         let name = repository.clone();
         let roots = images.clone();
         let parts = parts.clone();
         let select = move || content_to_purge(&view, &name, &roots, parts);
         let (content, needed) = self.local.runtime.blocking("read the bin", select).await??;
-        let unneeded = &content - &needed;
-        forget(&self.local, repository, &(&unneeded | images), u64::MAX).await?;
-        Ok((content, unneeded))
+        Ok(PurgePlan { images, parts: &content - &needed, shared: &content & &needed })
     }
 
     /// Removes deleted images for good, with their platforms, signatures and layers.
     ///
     /// Content stays if another image in the repository or in its bin needs it. If `images` is `None`, the whole bin of
     /// the repository is purged. `parts` are further manifests and blobs of these images, which other nodes have
-    /// reported. `deleted_ms` is the time of the deletion.
+    /// reported. What was pushed after `deleted_ms` stays.
     pub fn purge<'a>(
         &'a self,
         repository: &'a RepositoryName,
@@ -330,7 +359,15 @@ impl LocalBin {
             for image in &images {
                 self.gc.note_deleted(repository, image)?;
             }
-            let bytes = self.evictor.delete_files(unneeded).await?;
+            let mut bytes = 0;
+            for digest in unneeded {
+                if self.local.view()?.orphan(&digest)?.is_some() {
+                    // An upload keeps this lock from announcing its file until it has linked the blob.
+                    let group_lock = self.local.file_lock(&digest).write().await;
+                    let is_due = |orphan: &OrphanBlob| !orphan.expected || orphan.since_ms <= deleted_ms;
+                    bytes += self.gc.delete_files(group_lock, &[digest], is_due).await?.bytes;
+                }
+            }
             let mut kept = BTreeSet::new();
             for digest in &content {
                 let view = self.local.view()?;

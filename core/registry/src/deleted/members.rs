@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use dockless_contents::jobs::{Jobs, Payload, Question, Rank, Topology, Unanswered, Worker};
 use dockless_fetch::Fetcher;
-use dockless_local::gc::bin::{LocalBin, PurgedHere};
+use dockless_local::gc::bin::{LocalBin, PurgePlan, PurgedHere};
+use dockless_local::gc::remains::{Holder, remains};
 use dockless_local::{Error, LocalStorage, Manifest};
 use dockless_meta::{BinContent, BinEntry, BinScope};
 use dockless_oci::{Digest, RepositoryName};
@@ -37,6 +38,9 @@ const MANIFEST: Question<ReadManifest, Option<(String, String)>> =
     Question::new("bin/manifest", ANSWER_WITHIN);
 const RELINK: Question<Relink, Vec<Digest>> = Question::new("bin/relink", ANSWER_WITHIN);
 const PURGE: Question<Purge, PurgedHere> = Question::new("bin/purge", ANSWER_WITHIN);
+/// Release 0.4.0 refuses these two, and so never confirms a purge.
+const PLAN_PURGE: Question<PlanPurge, PurgePlan> = Question::new("bin/plan_purge", ANSWER_WITHIN);
+const REMAINS: Question<Remains, Vec<(Digest, Holder)>> = Question::new("bin/remains", ANSWER_WITHIN);
 
 #[derive(Serialize, Deserialize)]
 struct List {
@@ -64,6 +68,21 @@ struct Purge {
     images: Option<BTreeSet<Digest>>,
     parts: BTreeSet<Digest>,
     deleted_ms: u64,
+}
+
+/// See [`LocalBin::plan_purge`].
+#[derive(Serialize, Deserialize)]
+struct PlanPurge {
+    repository: RepositoryName,
+    images: Option<BTreeSet<Digest>>,
+    parts: BTreeSet<Digest>,
+}
+
+/// See [`remains`].
+#[derive(Serialize, Deserialize)]
+struct Remains {
+    repository: RepositoryName,
+    digests: BTreeSet<Digest>,
 }
 
 /// One page of a bin's entries. Entries for blobs are left out.
@@ -222,6 +241,32 @@ impl BinMembers {
         Ok((answers, missing))
     }
 
+    /// What [`BinMembers::purge`] would cover on each member.
+    pub(super) async fn plan_purge(
+        &self,
+        repository: &RepositoryName,
+        images: Option<&BTreeSet<Digest>>,
+        parts: &BTreeSet<Digest>,
+    ) -> Result<(Vec<PurgePlan>, Vec<String>), Error> {
+        let request =
+            PlanPurge { repository: repository.clone(), images: images.cloned(), parts: parts.clone() };
+        let (mut plans, missing) = self.ask_all(&PLAN_PURGE, &self.others(repository), &request).await;
+        plans.push(self.local_bin.plan_purge(repository, images, parts).await?);
+        Ok((plans, missing))
+    }
+
+    /// Those of `digests` that a member still has, once for each such member.
+    pub(super) async fn remains(
+        &self,
+        repository: &RepositoryName,
+        digests: &BTreeSet<Digest>,
+    ) -> Result<(Vec<(Digest, Holder)>, Vec<String>), Error> {
+        let request = Remains { repository: repository.clone(), digests: digests.clone() };
+        let (mut answers, missing) = self.ask_all(&REMAINS, &self.others(repository), &request).await;
+        answers.push(remains(&self.local, repository, digests).await?);
+        Ok((answers.into_iter().flatten().collect(), missing))
+    }
+
     /// The other members that may have content of the repository.
     fn others(&self, repository: &RepositoryName) -> Vec<Worker> {
         let mut members = self.jobs.workers().others;
@@ -294,15 +339,33 @@ impl BinMembers {
             this.admit(&member, &request.repository).await?;
             Ok(this.purge_for_member(request).await?)
         });
+        PLAN_PURGE.answer(
+            &self.jobs,
+            self,
+            |this, member, PlanPurge { repository, images, parts }| async move {
+                this.admit(&member, &repository).await?;
+                this.learn_deletions(&repository).await?;
+                Ok(this.local_bin.plan_purge(&repository, images.as_ref(), &parts).await?)
+            },
+        );
+        REMAINS.answer(&self.jobs, self, |this, member, Remains { repository, digests }| async move {
+            this.admit(&member, &repository).await?;
+            Ok(remains(&this.local, &repository, &digests).await?)
+        });
     }
 
     async fn purge_for_member(&self, request: Purge) -> Result<PurgedHere, Error> {
         let Purge { repository, images, parts, deleted_ms } = request;
-        // Fetch the latest changes first. If this node has only pulled the image, it may not know of the deletion yet.
-        if self.local.view()?.repository_exists(&repository)? {
-            self.fetcher.names.refresh_list(&repository).await?;
-        }
+        self.learn_deletions(&repository).await?;
         self.local_bin.purge(&repository, images.as_ref(), &parts, deleted_ms).await
+    }
+
+    /// Fetches the latest changes. If this node has only pulled an image, it may not know of its deletion yet.
+    async fn learn_deletions(&self, repository: &RepositoryName) -> Result<(), Error> {
+        if self.local.view()?.repository_exists(repository)? {
+            self.fetcher.names.refresh_list(repository).await?;
+        }
+        Ok(())
     }
 
     /// Refuses a member that does not share the repository, and catches up for any other.

@@ -257,6 +257,52 @@ fn a_purge_removes_one_image_and_keeps_what_others_need() {
 }
 
 #[test]
+fn a_purge_names_an_earlier_image_of_the_tag_until_that_is_purged() {
+    on_both(|machine| {
+        let earlier = Digest::sha256(&machine.push_layers("app", Some("a"), &[b"secret", b"first"]));
+        machine.push_layers("app", Some("a"), &[b"secret", b"second"]);
+        machine.push_layers("app", Some("b"), &[b"fine"]);
+        machine.remove("a");
+        let purge = |reference: &str| {
+            let reference = Reference::parse(reference).unwrap();
+            machine.run(machine.registry.bin().purge(&name("app"), Some(&reference)))
+        };
+        for _ in 0..2 {
+            let exposed = Vec::from_iter(purge("a").unwrap().exposed);
+            assert_eq!(exposed, [(Digest::sha256(b"secret"), Some(earlier.clone()))]);
+        }
+        machine.remove(earlier.as_str());
+        assert!(purge(earlier.as_str()).unwrap().exposed.is_empty());
+        assert!(purge("a").unwrap().exposed.is_empty() && !machine.keeps_file(b"secret"));
+        assert_eq!(purge("a").unwrap_err(), Error::ManifestUnknown);
+    });
+}
+
+#[test]
+fn a_purge_removes_a_layer_that_a_client_has_just_asked_for() {
+    on_both(|machine| {
+        machine.push_layers("app", Some("a"), &[b"secret"]);
+        machine.remove("a");
+        machine.simulation.run_for(HOUR);
+        machine.registry.collector().want(&name("app"), &Digest::sha256(b"secret")).unwrap();
+        assert!(machine.run(machine.registry.bin().purge(&name("app"), None)).unwrap().kept.is_empty());
+        assert!(!machine.keeps_file(b"secret"));
+    });
+}
+
+#[test]
+fn a_rename_does_not_mix_with_untagged_images() {
+    on_both(|machine| {
+        machine.push_layers("app", Some("a"), &[b"ours"]);
+        machine.push_layers("new", None, &[b"theirs"]);
+        let renamed = machine.run(machine.registry.owner_gate().rename(&context("app"), &context("new")));
+        assert!(matches!(renamed, Err(Error::Denied(why)) if why.contains("exists already")));
+        machine.push_layers("app", Some("b"), &[b"more"]);
+        assert_eq!(machine.tags("app"), ["a", "b"]);
+    });
+}
+
+#[test]
 fn deleted_images_make_room_in_a_quota_and_need_room_to_return() {
     let quotas =
         vec![Quota { repositories: vec![Pattern::parse("app").unwrap()], bytes: 15_000, each: false }];

@@ -1,0 +1,277 @@
+//! Purges deleted images at all members, and then asks each of them what it still has.
+//!
+//! A purge is an [operation](crate::operations). Its first step forgets the entries of the bin, after which nothing
+//! leads to the layers. So it records all digests beforehand. The record stays until every member has done its part.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use dockless_contents::jobs::{Rank, Topology, Workers};
+use dockless_local::gc::bin::PurgedHere;
+use dockless_local::gc::remains::Holder;
+use dockless_local::{Error, hold_key};
+use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_runtime::BoxFuture;
+use parking_lot::Mutex;
+
+use super::purge_record::{Item, PurgeRecord, State, Target};
+use super::{Bin, DeletedImage, unknown};
+use crate::operations::{Task, Tasks};
+
+/// The longest pause between two attempts to reach the members that have not confirmed a purge.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// The result of a purge.
+#[derive(Clone, Debug)]
+pub struct Purged {
+    /// The purged images, as the bin had listed them.
+    pub images: Vec<DeletedImage>,
+    /// The size of the deleted files, on all members together.
+    pub bytes: u64,
+    /// The manifests and blobs of these images that some member still has.
+    pub kept: BTreeSet<Digest>,
+    /// Those of `kept` that no tag and no other repository needs, each with the untagged image that has it, if any.
+    pub exposed: BTreeMap<Digest, Option<Digest>>,
+    /// The members that have not confirmed the purge, each with the reason.
+    pub missing: Vec<String>,
+}
+
+impl Purged {
+    fn state(&self, now_ms: u64) -> State {
+        if !self.missing.is_empty() {
+            State::Unconfirmed
+        } else if self.exposed.is_empty() {
+            State::Done { since_ms: now_ms }
+        } else {
+            State::Exposed { since_ms: now_ms }
+        }
+    }
+}
+
+/// Who has started a run of a purge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Starter {
+    /// The run removes the content even if a push is about to use it. That push fails, and can be repeated.
+    Request,
+    /// The run may come days later, so it spares what was pushed or deleted since the request.
+    Worker,
+}
+
+/// The attempts of the worker to finish one purge. Times are those of the monotonic clock.
+struct Attempts {
+    reachable: BTreeSet<String>,
+    first: Duration,
+    last: Duration,
+}
+
+/// The purges that this node runs.
+pub(crate) struct Purges {
+    tasks: Tasks<Purged>,
+    /// One runs at a time, so that none reports what another one is just removing.
+    turn: tokio::sync::Mutex<()>,
+    attempts: Mutex<HashMap<Target, Attempts>>,
+}
+
+impl Purges {
+    pub(crate) fn new() -> Self {
+        Self { tasks: Tasks::new("purge"), turn: tokio::sync::Mutex::default(), attempts: Mutex::default() }
+    }
+
+    /// Whether the worker tries again. The pauses double, and begin anew when a member returns.
+    fn is_due(&self, target: &Target, workers: &Workers, now: Duration) -> bool {
+        let reachable = workers.all().filter(|member| member.is_reachable).map(|member| member.id.clone());
+        let reachable = BTreeSet::from_iter(reachable);
+        let mut attempts = self.attempts.lock();
+        match attempts.get_mut(target) {
+            Some(known) if reachable.is_subset(&known.reachable) => {
+                known.reachable = reachable;
+                if now < known.last + (known.last - known.first).min(RETRY_PAUSE_MAX) {
+                    return false;
+                }
+                known.last = now;
+            }
+            _ => drop(attempts.insert(target.clone(), Attempts { reachable, first: now, last: now })),
+        }
+        true
+    }
+}
+
+impl Bin {
+    /// Removes a deleted image from all members for good. Without a `reference`, removes all deleted images of the
+    /// repository. Includes what an unfinished purge of the same name has left. Dropping the future does not stop it.
+    ///
+    /// Fails with [`Error::ManifestUnknown`] if the bin has no such image.
+    pub fn purge<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        reference: Option<&'a Reference>,
+    ) -> BoxFuture<'a, Result<Purged, Error>> {
+        Box::pin(async move {
+            self.local.writable()?;
+            let target = Target { repository: repository.clone(), image: reference.map(ToString::to_string) };
+            let purged = self.start_purge(&target, Starter::Request).outcome().await?;
+            // If nobody waits for the result, the record stays, so that a repeated request confirms it.
+            if matches!(purged.state(0), State::Done { .. }) {
+                self.forget_purge(&target, |state| matches!(state, State::Done { .. })).await?;
+            }
+            Ok(purged)
+        })
+    }
+
+    /// Continues the purges that some member has not confirmed, and forgets those that ended a grace period ago.
+    pub(crate) async fn resume_purges(&self, workers: &Workers) -> Result<(), Error> {
+        let clock = &self.local.runtime.clock;
+        let headers = PurgeRecord::headers(&self.local)?;
+        self.purges.attempts.lock().retain(|target, _| headers.iter().any(|header| header.target == *target));
+        let mut result = Ok(());
+        for header in headers {
+            // Two runs at once do no harm, so the leader of a cluster stands in for a member that is away.
+            let runner = workers.all().find(|member| member.id == header.runner && member.is_reachable);
+            let runs_here = workers.topology != Topology::Cluster
+                || runner.map_or(workers.own.rank == Rank::Leader, |runner| workers.is_own(runner));
+            let target = &header.target;
+            if !runs_here || self.local.view()?.row(&hold_key(&target.repository))?.is_some() {
+                continue;
+            }
+            let is_old = |state| match state {
+                State::Unconfirmed => false,
+                State::Exposed { since_ms } | State::Done { since_ms } => {
+                    since_ms.saturating_add(self.grace_ms()) <= clock.unix_ms()
+                }
+            };
+            if is_old(header.state) {
+                result = result.and(self.forget_purge(target, is_old).await);
+            } else if header.state == State::Unconfirmed
+                && self.purges.is_due(target, workers, clock.monotonic())
+            {
+                match self.start_purge(target, Starter::Worker).outcome().await {
+                    Ok(_) | Err(Error::ManifestUnknown) => {}
+                    Err(error) => result = Err(error),
+                }
+            }
+        }
+        result
+    }
+
+    async fn forget_purge(&self, target: &Target, is_over: impl Fn(State) -> bool) -> Result<(), Error> {
+        let _turn = self.purges.turn.lock().await;
+        let mut record = PurgeRecord::load(&self.local, target)?;
+        if record.header().is_some_and(|header| is_over(header.state)) {
+            record.remove().await?;
+        }
+        Ok(())
+    }
+
+    fn start_purge(&self, target: &Target, starter: Starter) -> Task<Purged> {
+        self.purges.tasks.join_or_start(&self.local, format!("{starter:?} {target}"), |_job| {
+            let bin = self.clone();
+            let target = target.clone();
+            Box::pin(async move {
+                let _admission = bin.local.admit(&target.repository).await?;
+                let _turn = bin.purges.turn.lock().await;
+                bin.run_purge(&target, starter).await
+            })
+        })
+    }
+
+    async fn run_purge(&self, target: &Target, starter: Starter) -> Result<Purged, Error> {
+        let repository = &target.repository;
+        if let Some(cluster) = self.local.membership() {
+            cluster.catch_up().await?;
+        }
+        let mut record = PurgeRecord::load(&self.local, target)?;
+        let spared_after_ms = match (starter, record.header()) {
+            (Starter::Request, _) => {
+                Box::pin(self.select(target, &mut record)).await?;
+                u64::MAX
+            }
+            (Starter::Worker, Some(header)) if header.state == State::Unconfirmed => header.requested_ms,
+            (Starter::Worker, _) => return Err(Error::ManifestUnknown),
+        };
+        // A request for a whole bin also takes what only other members have in theirs.
+        let is_whole_bin = starter == Starter::Request && target.image.is_none();
+        let images = if is_whole_bin { None } else { Some(record.images()) };
+
+        let (plans, missing) = self.members.plan_purge(repository, images.as_ref(), &record.parts()).await?;
+        let mut items = Vec::new();
+        for plan in plans {
+            items.extend(plan.images.into_iter().map(Item::Image));
+            items.extend(plan.parts.into_iter().map(Item::Part));
+            items.extend(plan.shared.into_iter().map(Item::Shared));
+        }
+        record.add(items).await?;
+        if record.digests().is_empty() {
+            record.remove().await?;
+            return Err(unknown(&missing));
+        }
+
+        // A member that has pulled only some of an image cannot tell what belongs to it, so each gets the whole list.
+        // The second round removes what a member has fetched from another one during the first.
+        let mut bytes = 0;
+        let mut missing = Vec::new();
+        for _ in 0..2 {
+            let (answers, silent) =
+                self.members.purge(repository, images.as_ref(), &record.parts(), spared_after_ms).await?;
+            let mut items = Vec::new();
+            for PurgedHere { content, bytes: freed, .. } in answers {
+                items.extend(content.into_iter().map(Item::Part));
+                bytes += freed;
+            }
+            record.add(items).await?;
+            missing = silent;
+        }
+
+        let (remains, silent) = self.members.remains(repository, &record.digests()).await?;
+        missing.extend(silent);
+        missing.sort();
+        missing.dedup();
+        let kept = remains.iter().map(|(digest, _)| digest.clone()).collect();
+        let purged = Purged { images: record.listed(), bytes, kept, exposed: exposed(&remains), missing };
+        record.set_state(purged.state(self.local.runtime.clock.unix_ms())).await?;
+        self.local.ledger.until_saved().await?;
+        Ok(purged)
+    }
+
+    /// Adds the images that a request names to its record.
+    async fn select(&self, target: &Target, record: &mut PurgeRecord<'_>) -> Result<(), Error> {
+        let (entries, missing) = self.entries_of(&target.repository).await?;
+        let mut listed = entries.images(self.grace_ms());
+        let mut images = BTreeSet::new();
+        if let Some(text) = &target.image {
+            images = entries.digests_of(&Reference::parse(text).map_err(|_| Error::ManifestUnknown)?);
+            if images.is_empty() && record.header().is_none() {
+                return Err(unknown(&missing));
+            }
+            listed.retain(|image| images.contains(&image.digest));
+        }
+        let is_done = record.header().is_some_and(|header| matches!(header.state, State::Done { .. }));
+        if is_done && !listed.is_empty() {
+            record.remove().await?;
+        }
+        record.begin(self.members.jobs.workers().own.id).await?;
+        record
+            .add(listed.into_iter().map(Item::Listed).chain(images.into_iter().map(Item::Image)).collect())
+            .await
+    }
+}
+
+/// The remains that neither a tag nor another repository accounts for.
+fn exposed(remains: &[(Digest, Holder)]) -> BTreeMap<Digest, Option<Digest>> {
+    let mut exposed = BTreeMap::<Digest, Option<Digest>>::new();
+    for (digest, holder) in remains {
+        match holder {
+            Holder::Image(image) => drop(exposed.insert(digest.clone(), Some(image.clone()))),
+            Holder::Unknown => {
+                exposed.entry(digest.clone()).or_default();
+            }
+            Holder::Tag | Holder::OtherRepository => {}
+        }
+    }
+    // A member may have a layer without the tagged manifest that another member has.
+    for (digest, holder) in remains {
+        if *holder == Holder::Tag {
+            exposed.remove(digest);
+        }
+    }
+    exposed
+}
