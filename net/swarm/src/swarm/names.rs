@@ -27,7 +27,10 @@ impl Swarm {
     }
 
     /// Like [`Swarm::running_for`]. Fails while this node reconnects, because the others may then know anything.
-    fn connected_for(&self, repository: &RepositoryName) -> Result<Option<Arc<Running>>, NamesError> {
+    pub(super) fn connected_for(
+        &self,
+        repository: &RepositoryName,
+    ) -> Result<Option<Arc<Running>>, NamesError> {
         match self.connection.running() {
             Some(running) if running.peers.sharing.is_shared(repository) => Ok(Some(running)),
             None if self.connection.is_reconnecting() => Err(NamesError::Reconnecting),
@@ -223,7 +226,10 @@ impl Names for Swarm {
     }
 
     fn may_prune(&self, repository: &RepositoryName, pusher: Option<NodeId>) -> bool {
-        self.connection.running().is_none_or(|running| running.locator.may_prune(repository, pusher))
+        match self.connection.running() {
+            Some(running) => running.locator.may_prune(repository, pusher),
+            None => !self.connection.is_reconnecting(),
+        }
     }
 
     async fn replica_holders(&self, repository: &RepositoryName) -> Vec<NodeId> {

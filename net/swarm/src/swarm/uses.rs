@@ -53,11 +53,9 @@ impl Swarm {
         repository: &RepositoryName,
         failed: &mut HashSet<String>,
     ) -> Result<(), UsesUnavailable> {
-        let Some(running) =
-            self.connection.running().filter(|running| running.peers.sharing.is_shared(repository))
-        else {
-            return Ok(());
-        };
+        let reconnecting =
+            |_| UsesUnavailable::never_reported("to which this node is reconnecting".to_owned());
+        let Some(running) = self.connected_for(repository).map_err(reconnecting)? else { return Ok(()) };
         // In a large swarm a node does not know all members, so also ask the holders: the members that have the
         // repository. Every member announces its uses to them.
         let mut members = running.peers.discovery.members();
