@@ -141,9 +141,11 @@ async fn files_and_vulnerabilities_cost_in_proportion() {
             archive.append_data(&mut header, number.to_string(), &[][..]).unwrap();
         }
         let layer = Content::new(Algorithm::Sha256, media_type::OCI_LAYER, archive.into_inner().unwrap());
-        node.client()
-            .push_image("scanned", Some("1"), &ImageBuilder::new(1).with_layers(vec![layer]).build())
-            .await;
+        let rootfs = json!({ "type": "layers", "diff_ids": [layer.digest.as_str()] });
+        let config = json!({ "os": "linux", "architecture": "amd64", "rootfs": rootfs });
+        let config = Content::json(Algorithm::Sha256, media_type::OCI_CONFIG, &config);
+        let image = ImageBuilder::new(1).with_config(config).with_layers(vec![layer]).build();
+        node.client().push_image("scanned", Some("1"), &image).await;
         // Neither the scan nor the index of the layer is a cost of the list.
         run(&node, "scan scanned:1 --wait --severity critical").expect(0);
         run(&node, "files scanned:1 /0").expect(0);
