@@ -274,13 +274,13 @@ calls! {
     ExchangeOffers() = POST "jobs", Trusted, secs(3);
         wire::Announcement => wire::Announcement;
 
-    /// Sends a request to a worker, which may wait 30 seconds for the receiver of a webhook.
-    AskWorker(kind: &str, repository: &RepositoryName) =
-        POST "job?kind={kind}&repository={repository}", TrustedReader + delegated, secs(40);
+    /// Asks a worker a question, whose declaration has the time limit.
+    AskWorker(kind: &str, repository: &RepositoryName, limit: Duration) =
+        POST "job?kind={kind}&repository={repository}", TrustedReader + delegated, limit;
         Value => Value;
 
     /// Like `AskWorker`, for a request that concerns no repository.
-    QueryWorker(kind: &str) = POST "query?kind={kind}", TrustedSharer + delegated, secs(40);
+    QueryWorker(kind: &str, limit: Duration) = POST "query?kind={kind}", TrustedSharer + delegated, limit;
         Value => Value;
 
     // Accounts

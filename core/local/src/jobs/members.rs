@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::async_trait;
@@ -19,8 +20,8 @@ pub trait Members: Send + Sync {
         true
     }
 
-    /// Sends a question to the member with this id.
-    async fn ask(&self, member: &str, message: Message<'_>) -> Result<Value, Unanswered>;
+    /// Sends a question to the member with this id, and waits `limit` at most.
+    async fn ask(&self, member: &str, message: Message<'_>, limit: Duration) -> Result<Value, Unanswered>;
 
     /// Tells other members about uses, as far as they can be reached.
     async fn announce_uses(&self, repository: &RepositoryName, uses: &Uses);

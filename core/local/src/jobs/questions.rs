@@ -126,7 +126,7 @@ impl<Q: Payload, A: Payload> Question<Q, A> {
             (Some((kind, variant)), Value::Null) => (kind, json!(variant)),
             (Some((kind, variant)), body) => (kind, json!({ variant: body })),
         };
-        let asking = members.ask(member, Message { kind, repository, body });
+        let asking = members.ask(member, Message { kind, repository, body }, self.limit);
         let answer = timeout(&*jobs.clock, self.limit, asking).await.map_err(|_| Unanswered::Silent)??;
         serde_json::from_value(answer).map_err(Unanswered::failed)
     }

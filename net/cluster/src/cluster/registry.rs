@@ -22,18 +22,15 @@ use super::Cluster;
 use crate::message::{Answer, Request};
 use crate::profile::Policy;
 
-/// The time limit of a query to another member. The caller may give up earlier.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-
 #[async_trait]
 impl Members for Cluster {
-    async fn ask(&self, id: &str, message: Message<'_>) -> Result<Value, Unanswered> {
+    async fn ask(&self, id: &str, message: Message<'_>, limit: Duration) -> Result<Value, Unanswered> {
         let Message { kind, repository: None, body } = message else { return Err(Unanswered::Refused) };
         let member = self.member().ok_or(Unanswered::Silent)?;
         let id = id.parse().map_err(Unanswered::failed)?;
         let request = Request::Query { kind: kind.to_owned(), body };
         let node = member.others().get(&id).cloned().ok_or(Unanswered::Refused)?;
-        match member.peers.ask(&node, &request, &[], ANSWER_MAX).await {
+        match member.peers.ask(&node, &request, &[], limit).await {
             Ok(Answer::Query(answer)) => answer.ok_or(Unanswered::Refused),
             Ok(Answer::Unsupported) => Err(Unanswered::Refused),
             _ => Err(Unanswered::Silent),

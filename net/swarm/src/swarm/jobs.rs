@@ -3,6 +3,7 @@
 //! A worker is a node that runs background jobs, such as sending webhooks or copying images to other registries.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::RepositoryName;
@@ -43,10 +44,10 @@ impl Members for Swarm {
         member.parse().is_ok_and(|node| self.may_read(&node, repository))
     }
 
-    async fn ask(&self, member: &str, message: Message<'_>) -> Result<Value, Unanswered> {
+    async fn ask(&self, member: &str, message: Message<'_>, limit: Duration) -> Result<Value, Unanswered> {
         let request = match message.repository {
-            Some(repository) => calls::AskWorker::request(message.kind, repository, &message.body),
-            None => calls::QueryWorker::request(message.kind, &message.body),
+            Some(repository) => calls::AskWorker::request(message.kind, repository, limit, &message.body),
+            None => calls::QueryWorker::request(message.kind, limit, &message.body),
         };
         let reconnecting = || Unanswered::failed("this node is reconnecting to its swarm");
         let running = self.connection.running().ok_or_else(reconnecting)?;
