@@ -183,3 +183,24 @@ async fn one_backup_has_the_whole_swarm_without_what_was_deleted() {
     let tags = on(&restored.data(), &["tags", "you/app", "--json"]).expect(0).json();
     assert_eq!(fields(&tags["tags"], "pushed_ms"), times);
 }
+
+#[tokio::test]
+async fn a_long_chain_of_referrers_is_restored_with_the_other_images() {
+    let node = Process::start(&Options::default());
+    let mut images = Vec::from([1, 2].map(|seed| ImageBuilder::new(seed).build()));
+    node.client().push_image("you/app", Some("1"), &images[0]).await;
+    node.client().push_image("you/app", Some("2"), &images[1]).await;
+    for seed in 2..20 {
+        images.push(ImageBuilder::new(seed + 1).subject(&images[seed as usize - 1].manifest).build());
+        node.client().push_image("you/app", None, &images[seed as usize]).await;
+    }
+    on(&node.data(), &["rm", "you/app", "--yes"]).expect(0);
+    on(&node.data(), &["bin", "restore", "you/app"]).expect(0);
+    for image in &images {
+        node.client()
+            .get(&format!("/v2/you/app/manifests/{}", image.manifest.digest))
+            .send()
+            .await
+            .expect(200);
+    }
+}

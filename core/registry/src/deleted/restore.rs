@@ -13,8 +13,11 @@ use super::{Bin, DeletedImage, Deletions, unknown};
 use crate::dated_tags::DatedTags;
 use crate::push::PutRequest;
 
-/// The maximum depth of indexes and referrers.
-const DEPTH_MAX: usize = 8;
+/// The maximum depth of indexes and referrers in one recursion.
+const DEPTH_MAX: usize = 12;
+
+/// Referrers from this depth on begin a new recursion, so that a chain of them may have any length.
+const DEFERRED_FROM: usize = 3;
 
 /// The result of a restore.
 #[derive(Debug, Default)]
@@ -23,7 +26,7 @@ pub struct Restored {
     pub images: Vec<DeletedImage>,
     /// Images whose tag points to another image by now. The tag is left as it is.
     pub replaced: Vec<DeletedImage>,
-    /// Images that could not be restored, because a manifest or layer is gone.
+    /// Images that could not be restored, because a manifest or layer is gone or unusable.
     pub lost: Vec<DeletedImage>,
     /// Restored tags that the retention rule of the repository will remove again.
     pub expiring: Vec<Tag>,
@@ -60,6 +63,7 @@ impl Bin {
                 attachments: entries.attachments(),
                 tags: DatedTags::new(&self.pusher, context),
                 stored: BTreeSet::new(),
+                deferred: Vec::new(),
             };
             let is_by_tag = matches!(reference, Some(Reference::Tag(_)));
             for image in chosen {
@@ -68,7 +72,9 @@ impl Bin {
                 match Actor::current().admitted().run(restore.restore_image(&image, !is_by_tag, 0)).await {
                     Ok(()) => restored.images.push(image),
                     Err(Error::TagChanged) => restored.replaced.push(image),
-                    Err(Error::ManifestUnknown | Error::BlobUnknown) => restored.lost.push(image),
+                    Err(Error::ManifestUnknown | Error::BlobUnknown | Error::ManifestInvalid(_)) => {
+                        restored.lost.push(image)
+                    }
                     Err(error) => return Err(error),
                 }
             }
@@ -110,6 +116,8 @@ struct Restore<'a> {
     tags: DatedTags<'a>,
     /// The manifests that are back with all their parts.
     stored: BTreeSet<Digest>,
+    /// See [`DEFERRED_FROM`].
+    deferred: Vec<DeletedImage>,
 }
 
 impl Restore<'_> {
@@ -176,7 +184,16 @@ impl Restore<'_> {
                 Err(error) => return Err(error),
             }
         }
-        for attachment in self.attachments.remove(digest).unwrap_or_default() {
+        let mut attachments = self.attachments.remove(digest).unwrap_or_default();
+        if depth >= DEFERRED_FROM {
+            self.deferred.append(&mut attachments);
+        }
+        attachments.reverse();
+        loop {
+            if depth == 0 {
+                attachments.append(&mut self.deferred);
+            }
+            let Some(attachment) = attachments.pop() else { break };
             match self.restore_image(&attachment, false, depth + 1).await {
                 // `TagChanged` is no failure: it means that the signature tag points to newer signatures.
                 Ok(()) | Err(Error::TagChanged) => {}
