@@ -10,6 +10,7 @@ mod members;
 mod pages;
 mod purge;
 mod purge_record;
+mod purged_content;
 mod restore;
 
 use std::collections::BTreeSet;

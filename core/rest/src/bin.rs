@@ -120,3 +120,13 @@ pub struct ExposedContent {
     /// An untagged image that has it, such as an earlier image of the purged tag; null if there is none.
     pub image: Option<Digest>,
 }
+
+/// A page of what was purged from a repository.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PurgedContent {
+    /// Manifests and layers.
+    pub digests: Vec<Digest>,
+    /// The `after` of the next page; absent on the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}

@@ -94,6 +94,11 @@ operations! {
         [REPOSITORY]
         bin::Purge => bin::Purged;
 
+    /// List the purged manifests and layers that a restore of the repository leaves out
+    ListPurged() = Get "/bin/purged", Repository(Push);
+        [REPOSITORY, AFTER]
+        NoBody => bin::PurgedContent;
+
     /// List the tags of a repository
     ListTags(repository) = Get "/repositories/{repository}/tags", Repository(Pull);
         [

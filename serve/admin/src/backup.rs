@@ -9,6 +9,7 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_registry::{BACKUP_JOB, Elsewhere, FrozenVolumes, VolumeOfMember};
+use dockless_rest::bin::PurgedContent;
 use dockless_rest::operations as op;
 use dockless_rest::storage::{
     BackupOfSwarm, BackupSnapshot, BackupTime, BackupVolumes, MemberVolume, MissingBlobs,
@@ -18,7 +19,7 @@ use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{DiskFile, Job, OpenMode, Runtime};
 use http::Response;
 
-use super::{Node, json, read};
+use super::{Node, json, read, repository};
 
 /// The most items that a response names as left out. An absent member can make that a million.
 const LEFT_OUT_MAX: usize = 2_000;
@@ -109,4 +110,11 @@ pub(super) async fn note_end(call: &mut Call<'_>) -> Result<Response<ResponseBod
     let stored = call.registry.stored();
     stored.note_backup(!request.forget_schedule).await?;
     json::<op::NoteBackup>(&BackupTime { last_backup_ms: stored.backup_times()?.last_ms })
+}
+
+/// `GET bin/purged?repository=&after=`
+pub(super) fn purged_content(call: &Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
+    let name = repository(call.query.get("repository").unwrap_or_default())?;
+    let (digests, next) = call.registry.bin().purged_content(&name, call.query.get("after"))?;
+    json::<op::ListPurged>(&PurgedContent { digests, next })
 }

@@ -109,6 +109,7 @@ pub fn answer<'a>(
             O::ListProblems => json::<op::ListProblems>(&problems::of_members(node).await?),
             O::ShowTrust => status::trust(node.tls),
             O::BeginBackup => Box::pin(backup::begin(node, call)).await,
+            O::ListPurged => backup::purged_content(call),
             O::NoteBackup => backup::note_end(call).await,
             O::ListEngines => sources::engines(registry).await,
             O::ListPulls => pulls::pulls(node, &call.query).await,

@@ -35,6 +35,32 @@ fn put_back(file: &Path, bytes: &[u8]) {
 }
 
 #[tokio::test]
+async fn a_backup_is_complete_although_an_image_is_purged_meanwhile() {
+    let node = Process::start(&Options::default());
+    let [kept, purged] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    node.client().push_image("you/app", Some("kept"), &kept).await;
+    node.client().push_image("you/app", Some("purged"), &purged).await;
+    let (backup, pipe) = (node.directory().path().join("backup"), node.directory().path().join("pipe"));
+    obstruct(&layer_file(&node.data(), &purged));
+    fs::hard_link(layer_file(&node.data(), &purged), &pipe).unwrap();
+    let first = begin(&node.data(), &["backup", text(&backup)]);
+    until("the copy hangs", async || layer_file(&backup, &purged).with_extension("new").exists()).await;
+    let second = begin(&node.data(), &["backup", text(&backup)]);
+
+    on(&node.data(), &["rm", "you/app:purged"]).expect(0);
+    // The purge must not hang at the pipe too.
+    fs::remove_file(layer_file(&node.data(), &purged)).unwrap();
+    on(&node.data(), &["bin", "purge", "you/app:purged", "--yes"]).expect(0);
+    let _writer = fs::File::options().read(true).write(true).open(&pipe).unwrap();
+    expect_end(first, 0);
+    expect_end(second, 0);
+    on(&backup, &["fsck"]).expect(0);
+    let node = restored(&[text(&backup), "--previous"], 0);
+    pull(&node.client(), "you/app", "kept", &kept).await;
+    node.client().get("/v2/you/app/manifests/purged").send().await.expect(404);
+}
+
+#[tokio::test]
 async fn backups_at_once_are_all_complete() {
     let (node, image) = (Process::start(&Options::default()), ImageBuilder::new(1).build());
     node.client().push_image("you/app", Some("1"), &image).await;
@@ -160,5 +186,30 @@ async fn a_repository_returns_without_the_images_that_were_deleted_before_the_ba
             .await
             .expect(status);
         assert_eq!(layer_file(&new.data(), image).exists(), status == 200);
+    }
+}
+
+#[tokio::test]
+async fn no_member_restores_what_was_purged_after_the_backup() {
+    let [first, second] = group_of(Kind::Swarm, ["", ""]).await;
+    let [release, leaked] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    first.client().push_image("you/app", Some("1"), &release).await;
+    first.client().push_image("you/app", Some("leaked"), &leaked).await;
+    let directory = tempfile::tempdir().unwrap();
+    let backup = text(directory.path());
+    first.run(&["backup", backup]).expect(0);
+    first.ok("rm you/app:leaked");
+    first.ok("bin purge you/app:leaked --yes");
+    first.ok("rm you/app --yes");
+    for member in [&first, &second] {
+        let done = member.run(&["restore", backup, "--repository", "you/app"]).expect(0);
+        done.assert_stderr("you/app:leaked was purged");
+        pull(&member.client(), "you/app", "1", &release).await;
+        member
+            .client()
+            .get(&format!("/v2/you/app/blobs/{}", leaked.layers[0].digest))
+            .send()
+            .await
+            .expect(404);
     }
 }

@@ -37,8 +37,8 @@ A restored copy may be a drill, so it sends no webhooks and runs no replication
 rule. If it is the registry, add --live, or run `dockless restore --live` later.
 
 With --repository, the node of --data runs, and gets those tags of one repository
-that it lacks, with their signatures. Images that were deleted before the backup
-do not come back.
+that it lacks, with their signatures. Images that were deleted before the backup,
+and purged content, do not come back.
 
 The backup of a member of a swarm replaces that member: it joins the swarm again,
 and follows its deletions. To get deleted images back, use --repository.

@@ -227,6 +227,9 @@ impl Bin {
         missing.dedup();
         let kept = remains.iter().map(|(digest, _)| digest.clone()).collect();
         let purged = Purged { images: record.listed(), bytes, kept, exposed: exposed(&remains), missing };
+        let mut unwanted = &record.parts() - &purged.kept;
+        unwanted.extend(purged.exposed.keys().cloned());
+        self.remember_purged(repository, unwanted, target.image.is_none()).await?;
         record.set_state(purged.state(self.local.runtime.clock.unix_ms())).await?;
         self.local.ledger.until_saved().await?;
         Ok(purged)

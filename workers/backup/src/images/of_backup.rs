@@ -153,8 +153,22 @@ impl Bundle {
         unwanted
     }
 
+    /// Whether one of the manifests or blobs of an image is among `digests`. Empty blobs, which unrelated artifacts
+    /// share, do not count.
+    pub fn has_any(&self, image: &Image, digests: &BTreeSet<Digest>) -> bool {
+        let is_empty =
+            |digest: &Digest| [&b""[..], b"{}"].iter().any(|bytes| Digest::sha256(bytes) == *digest);
+        self.manifests_of(std::slice::from_ref(image)).iter().any(|digest| {
+            // An index may have been backed up without a platform that was purged.
+            let Ok(Some((_, parsed))) = self.manifest(digest) else { return false };
+            let mut blobs = parsed.facts.references.iter().filter(|one| one.kind == ReferenceKind::Blob);
+            digests.contains(digest)
+                || blobs.any(|blob| digests.contains(&blob.digest) && !is_empty(&blob.digest))
+        })
+    }
+
     /// The manifests of images, with those of their platforms.
-    pub fn manifests_of(&self, images: &[Image]) -> BTreeSet<Digest> {
+    fn manifests_of(&self, images: &[Image]) -> BTreeSet<Digest> {
         let mut waiting = Vec::from_iter(images.iter().map(|image| image.manifest.clone()));
         let mut found = BTreeSet::new();
         while let Some(digest) = waiting.pop() {

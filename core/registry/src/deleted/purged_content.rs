@@ -1,0 +1,103 @@
+//! Remembers what purges have removed, so that no restore of a repository brings it back from a backup. The rows have
+//! only digests, all members share them, and they stay, because a backup may be of any age.
+
+use std::collections::BTreeSet;
+
+use dockless_local::Error;
+use dockless_meta::{AccountChange, RowKind, View};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::entropy::hex_id;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::Bin;
+
+/// The number of digests in one row: about 40 KB.
+const DIGESTS_PER_ROW: usize = 500;
+
+/// The number of rows in one page.
+const ROWS_PER_PAGE: usize = 20;
+
+#[derive(Deserialize, Serialize)]
+struct Row {
+    digests: Vec<Digest>,
+    /// Whether the purge took all of a deleted repository.
+    is_whole_repository: bool,
+}
+
+fn prefix(repository: &RepositoryName) -> String {
+    format!("{}purged/{repository} ", RowKind::Job.prefix())
+}
+
+fn decode(text: &str) -> Result<Row, Error> {
+    serde_json::from_str(text)
+        .map_err(|error| Error::Internal(format!("a list of purged content is invalid: {error}")))
+}
+
+fn has_tags(view: &View, repository: &RepositoryName) -> Result<bool, Error> {
+    Ok(!view.tags(repository, None, 1)?.is_empty())
+}
+
+impl Bin {
+    /// Records the manifests and blobs that a purge has removed. `is_whole_bin` if it has named no image.
+    pub(super) async fn remember_purged(
+        &self,
+        repository: &RepositoryName,
+        mut digests: BTreeSet<Digest>,
+        is_whole_bin: bool,
+    ) -> Result<(), Error> {
+        let view = self.local.view()?;
+        let is_whole_repository = is_whole_bin && !has_tags(&view, repository)?;
+        for text in view.rows_below(&prefix(repository))?.values() {
+            let row = decode(text)?;
+            if is_whole_repository || !row.is_whole_repository {
+                for known in &row.digests {
+                    digests.remove(known);
+                }
+            }
+        }
+        drop(view);
+        for digests in Vec::from_iter(digests).chunks(DIGESTS_PER_ROW) {
+            let key = prefix(repository) + &hex_id(&*self.local.runtime.entropy, 8);
+            let after = Some(json!(Row { digests: digests.to_vec(), is_whole_repository }).to_string());
+            match self.local.change_rows(vec![AccountChange { key, before: None, after }]).await {
+                // A purge is a way to free space, so it must work on a full disk.
+                Err(Error::DiskFull) => {
+                    tracing::warn!(%repository, "the full disk takes no list of what was purged; a restore may bring it back");
+                }
+                Err(error) => return Err(error),
+                Ok(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A page of the purged manifests and blobs that a restore of the repository must leave out, and the `after` of the
+    /// next page. What was pushed again does not count. Nor does the purge of a whole repository while that has no tags:
+    /// whoever restores it then asks for exactly that content.
+    pub fn purged_content(
+        &self,
+        repository: &RepositoryName,
+        after: Option<&str>,
+    ) -> Result<(Vec<Digest>, Option<String>), Error> {
+        let (view, prefix) = (self.local.view()?, prefix(repository));
+        let after = after.map(|id| format!("{prefix}{id}"));
+        let rows = view.accounts(&prefix, after.as_deref(), ROWS_PER_PAGE)?;
+        let mut purged = Vec::new();
+        for (_, text) in &rows {
+            let row = decode(text)?;
+            if row.is_whole_repository && !has_tags(&view, repository)? {
+                continue;
+            }
+            for digest in row.digests {
+                if view.manifest_head(repository, &digest)?.is_none()
+                    && view.blob(repository, &digest)?.is_none()
+                {
+                    purged.push(digest);
+                }
+            }
+        }
+        let next = rows.get(ROWS_PER_PAGE - 1).map(|(key, _)| key[prefix.len()..].to_owned());
+        Ok((purged, next))
+    }
+}
