@@ -8,10 +8,8 @@ use bytes::Bytes;
 use dockless_common::auth::credentials::credentials;
 use dockless_common::call::Call;
 use dockless_oci::endpoint::Endpoint;
-use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_registry::{
-    Credentials, DELTA_SUFFIX, RequestContext, SIMILAR_SUFFIX, SUPERSEDED_HEADER, TagUse, UNCONFIRMED_HEADER,
-};
+use dockless_oci::{Digest, RepositoryName};
+use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX, SUPERSEDED_HEADER, UNCONFIRMED_HEADER};
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
@@ -113,10 +111,7 @@ impl Agent {
             // The copy of the tag is needed only while the cluster is down.
             let (registry, copy) = (call.registry.clone(), copy.clone());
             self.runtime.spawn("copy of a tag", async move {
-                let _ = registry
-                    .owner_gate()
-                    .lookup(&RequestContext::by_owner(&copy), &Reference::Tag(tag), TagUse::Write)
-                    .await;
+                copies::update_tag(&registry, &copy, tag).await;
             });
         }
         match (&current, &known) {

@@ -5,7 +5,7 @@ use dockless_common::call::Call;
 use dockless_common::{reply, unconfirmed};
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::{Doubt, Registry};
+use dockless_registry::{Doubt, Registry, TagUse};
 use http::{HeaderMap, HeaderValue, header};
 
 use crate::Answer;
@@ -95,6 +95,14 @@ pub(crate) fn with_ancestors(
         }
         level.clone()
     })
+}
+
+/// Makes the copy of a tag follow its registry, which deletes the copy if the tag is gone there.
+pub(crate) async fn update_tag(registry: &Registry, copy: &RepositoryName, tag: Tag) {
+    let name = Reference::Tag(tag);
+    let lookup = registry.contents().lookup(copy, &name, TagUse::Write, |_| std::future::ready(Ok(())));
+    // The next request for the tag tries again.
+    let _verdict = Box::pin(lookup).await;
 }
 
 /// Whether content itself `matches`, or a cached manifest that leads to it.

@@ -7,7 +7,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
-use dockless_registry::{Credentials, Error, RequestContext, SourceError, TagUse};
+use dockless_registry::{Credentials, Error, SourceError};
 use dockless_rest::agents::Consent;
 use dockless_runtime::{BoxFuture, timeout};
 use http::{StatusCode, header};
@@ -173,11 +173,7 @@ impl Agent {
                     self.memory.forget_tag(copy, &tag);
                     if copies::digest(call, endpoint, copy).is_some() {
                         // Deletes the copy of the tag, which an outage would bring back.
-                        let _ = call
-                            .registry
-                            .owner_gate()
-                            .lookup(&RequestContext::by_owner(copy), &Reference::Tag(tag), TagUse::Write)
-                            .await;
+                        copies::update_tag(call.registry, copy, tag).await;
                     }
                 }
                 Err(unknown(endpoint).into())
