@@ -56,12 +56,7 @@ impl Members for Loopback {
         Some(seen_by(0, &[(Rank::Storage, true); 3]))
     }
 
-    async fn ask(
-        &self,
-        member: &str,
-        message: Message<'_>,
-        _: std::time::Duration,
-    ) -> Result<Value, Unanswered> {
+    async fn ask(&self, member: &str, message: Message<'_>, _: Duration) -> Result<Value, Unanswered> {
         if member == "2" {
             std::future::pending::<()>().await;
         }

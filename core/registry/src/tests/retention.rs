@@ -105,12 +105,7 @@ impl Members for Unreachable {
         None
     }
 
-    async fn ask(
-        &self,
-        _: &str,
-        _: Message<'_>,
-        _: std::time::Duration,
-    ) -> Result<serde_json::Value, Unanswered> {
+    async fn ask(&self, _: &str, _: Message<'_>, _: Duration) -> Result<serde_json::Value, Unanswered> {
         Err(Unanswered::Silent)
     }
 
