@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use dockless_meta::{AccountChange, Command, PutManifest, TagCondition};
+use dockless_meta::{AccountChange, Command, PutManifest, RowKind, TagCondition};
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::entropy::hex_id;
 use serde::{Deserialize, Serialize};
@@ -36,8 +36,16 @@ struct Mark {
     tags: Vec<Tag>,
 }
 
+/// The tags that a push sets to the image that they have already.
+#[derive(Default)]
+pub struct RepeatedTags {
+    tags: Vec<Tag>,
+    /// The revision of all marks before the push, if the repository had none. While it lasts, retention is not at work.
+    unmarked_at: Option<u64>,
+}
+
 fn prefix(repository: &RepositoryName) -> String {
-    format!("{}{repository}:", dockless_meta::RowKind::ExpiringTags.prefix())
+    format!("{}{repository}:", RowKind::ExpiringTags.prefix())
 }
 
 impl LocalStorage {
@@ -96,25 +104,30 @@ impl LocalStorage {
         repository: &RepositoryName,
         digest: &Digest,
         tags: &[Tag],
-    ) -> Result<Vec<Tag>, Error> {
-        let mut repeated = Vec::new();
-        if self.ledger.is_replicated() {
-            for tag in tags.iter() {
-                if self.view()?.tag(repository, tag)?.as_ref() == Some(digest) {
-                    repeated.push(tag.clone());
-                }
+    ) -> Result<RepeatedTags, Error> {
+        let mut repeated = RepeatedTags::default();
+        if !self.ledger.is_replicated() {
+            return Ok(repeated);
+        }
+        let view = self.view()?;
+        for tag in tags {
+            if view.tag(repository, tag)?.as_ref() == Some(digest) {
+                repeated.tags.push(tag.clone());
             }
+        }
+        if !repeated.tags.is_empty() && view.accounts(&prefix(repository), None, 1)?.is_empty() {
+            repeated.unmarked_at = Some(view.revision(&[RowKind::ExpiringTags])?);
         }
         Ok(repeated)
     }
 
-    /// After a repeated push, waits until no member is removing the pushed tags, and restores the tags that were
-    /// removed.
+    /// After a repeated push, waits until no member is removing the pushed tags, and restores the tags that
+    /// retention may have removed.
     pub async fn outlast_expiry(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
-        tags: Vec<Tag>,
+        RepeatedTags { tags, unmarked_at }: RepeatedTags,
     ) -> Result<(), Error> {
         let until = self.runtime.clock.monotonic() + WAIT_MAX;
         for tag in tags {
@@ -127,6 +140,10 @@ impl LocalStorage {
                 self.runtime.clock.sleep(POLL_EVERY).await;
             }
             if self.view()?.tag(repository, &tag)?.is_some() {
+                continue;
+            }
+            // A user has deleted the tag after the push, and that must last.
+            if unmarked_at == Some(self.view()?.revision(&[RowKind::ExpiringTags])?) {
                 continue;
             }
             let Some(record) = self.view()?.manifest_record(repository, digest)? else { return Ok(()) };
