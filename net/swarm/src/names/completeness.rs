@@ -49,11 +49,7 @@ impl NameResolver {
             return Err(NamesError::ListersUnreachable);
         }
         if self.is_in_minority(repository, &[], found) {
-            return if has_replica {
-                Ok(Freshness::Unconfirmed)
-            } else {
-                Err(NamesError::ListersUnreachable)
-            };
+            return Ok(Freshness::Unconfirmed);
         }
         Ok(Freshness::Current)
     }
