@@ -61,6 +61,9 @@ impl Run {
 
         let rename = format!("rename?repository={FIRST_NAME}");
         self.group.host(deleter).must("POST", &rename, json!({ "to": SECOND_NAME })).await?;
+        // A cancellation that comes too late changes nothing.
+        let cancel = format!("rename/cancel?repository={FIRST_NAME}");
+        self.group.host(deleter).must("POST", &cancel, json!({ "to": SECOND_NAME })).await?;
         self.expect_everywhere(SECOND_NAME, true).await?;
         self.expect_everywhere(FIRST_NAME, false).await?;
 

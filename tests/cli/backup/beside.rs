@@ -21,11 +21,11 @@ fn expect_end(child: Child, code: i32) -> String {
     stderr
 }
 
-/// Replaces a file by a pipe, at which a copy hangs. Returns its bytes.
+/// Extends a file by a hole that takes a copy many seconds. Returns its bytes.
 fn obstruct(file: &Path) -> Vec<u8> {
     let bytes = fs::read(file).unwrap();
     fs::remove_file(file).unwrap();
-    assert!(Command::new("mkfifo").arg(file).status().unwrap().success());
+    fs::File::create(file).unwrap().set_len(8 << 30).unwrap();
     bytes
 }
 
@@ -40,18 +40,16 @@ async fn a_backup_is_complete_although_an_image_is_purged_meanwhile() {
     let [kept, purged] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
     node.client().push_image("you/app", Some("kept"), &kept).await;
     node.client().push_image("you/app", Some("purged"), &purged).await;
-    let (backup, pipe) = (node.directory().path().join("backup"), node.directory().path().join("pipe"));
+    let backup = node.directory().path().join("backup");
     obstruct(&layer_file(&node.data(), &purged));
-    fs::hard_link(layer_file(&node.data(), &purged), &pipe).unwrap();
+    let obstacle = fs::File::options().write(true).open(layer_file(&node.data(), &purged)).unwrap();
     let first = begin(&node.data(), &["backup", text(&backup)]);
-    until("the copy hangs", async || layer_file(&backup, &purged).with_extension("new").exists()).await;
+    until("the copy has begun", async || layer_file(&backup, &purged).with_extension("new").exists()).await;
     let second = begin(&node.data(), &["backup", text(&backup)]);
 
     on(&node.data(), &["rm", "you/app:purged"]).expect(0);
-    // The purge must not hang at the pipe too.
-    fs::remove_file(layer_file(&node.data(), &purged)).unwrap();
     on(&node.data(), &["bin", "purge", "you/app:purged", "--yes"]).expect(0);
-    let _writer = fs::File::options().read(true).write(true).open(&pipe).unwrap();
+    obstacle.set_len(0).unwrap();
     expect_end(first, 0);
     expect_end(second, 0);
     on(&backup, &["fsck"]).expect(0);

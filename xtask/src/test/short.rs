@@ -31,6 +31,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "lazy::files_are_listed_and_read_in_every_compression",
         "limits::a_user_with_many_uploads_is_refused_alone_until_the_operator_cancels_them",
         "listing::the_examples_of_the_manual_find_what_it_says",
+        "long_lists::the_name_of_a_package_neither_stops_a_list_nor_controls_a_terminal",
         "losses::a_lost_or_empty_layer_is_absent_for_every_way_to_push",
         "metrics::every_metric_of_the_dashboard_and_the_alerts_moves",
         "mirror::all_spellings_work_also_when_the_upstream_is_down",

@@ -366,7 +366,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 57);
+    assert_eq!(answered, 59);
 }
 
 #[test]
