@@ -439,7 +439,9 @@ impl Snapshot {
         for digest in scan(|after, limit| view.manifests(repository, after, limit)) {
             let digest = digest?;
             let lifetime = registry.replicas.lifetime(&view, repository, &digest)?;
-            let is_garbage = lifetime.is_some_and(|lifetime| lifetime.until_ms <= now_ms);
+            // A deleted image is due at once, also if the clock of this node is behind its deletion.
+            let is_garbage =
+                lifetime.is_some_and(|lifetime| lifetime.until_ms <= now_ms.max(lifetime.used_ms));
             if !is_garbage && view.referenced_by(repository, &digest)?.is_none() {
                 images.push(digest);
             }
