@@ -92,7 +92,7 @@ const NOT_RELOADED: ProblemKind = ProblemKind::warning(
     "correct the file, and send SIGHUP",
 );
 
-pub use dockless_swarm::{DETACH_FILE, LEFT_BEHIND_FILE};
+pub use dockless_swarm::LEFT_BEHIND_FILE;
 pub use guests::FILE as GUEST_FILE;
 pub use old_registry::{COLLECT_FILE, PRUNE_FILE};
 

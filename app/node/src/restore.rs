@@ -1,5 +1,7 @@
 //! What the snapshots in a bucket leave out and add, and what a restore makes of that.
 
+mod backup;
+
 use std::path::Path;
 
 use dockless_config::failure::Failure;
@@ -11,6 +13,7 @@ use dockless_runtime::{BoxFuture, Runtime};
 use dockless_store::{BucketSettings, DataDirectory, MetadataKey, Recovered, StoreError};
 use dockless_swarm::LOGIN_KEY_ROWS;
 
+pub use self::backup::{RestoreOptions, copy_backup};
 use super::failed;
 use super::protection::LastProtection;
 
@@ -112,14 +115,6 @@ fn finish<'a>(
         LastProtection::restore(&*runtime.disk, keys, protection)
             .map_err(failed("cannot record the protection"))
     })
-}
-
-/// Notes that a data directory has come from a backup, so that its first start demands the protection that it had.
-///
-/// # Errors
-/// If the disk fails.
-pub fn mark_restored(disk: &dyn dockless_runtime::Disk, data: &DataDirectory) -> Result<(), Failure> {
-    LastProtection::mark_restored(disk, &data.keys())
 }
 
 /// Whether the ledger in `directory` has no images, accounts, settings or swarm, as after a start on a new disk.

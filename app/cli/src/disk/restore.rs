@@ -13,10 +13,10 @@ use dockless_backup::backup::{Copied, Origin, destination, is_node};
 use dockless_backup::restored::{Unfinished, set_may_be_drill};
 use dockless_config::failure::Failure;
 use dockless_config::units::Period;
-use dockless_node::{DETACH_FILE, restore};
+use dockless_node::restore::{self, RestoreOptions};
 use dockless_oci::RepositoryName;
 use dockless_runtime::disk::RealDisk;
-use dockless_runtime::{Disk, Runtime, StateFile};
+use dockless_runtime::{Disk, Runtime};
 use dockless_store::{DataDirectory, StoreError};
 
 use super::backup::{not_written, report};
@@ -89,33 +89,21 @@ fn in_use(data: &Path) -> Failure {
 }
 
 /// Makes the data directory of a new node. Blocks.
-fn make_node(
-    origin: &Origin,
-    to: &DataDirectory,
-    outside_swarm: bool,
-    live: bool,
-) -> Result<Copied, Failure> {
-    let (disk, data): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), to.path());
-    let failed = not_written(data);
-    Unfinished::begin(&*disk, to, format!("{} {outside_swarm}", origin.identity(&*disk))).map_err(&failed)?;
-    set_may_be_drill(&*disk, data, !live).map_err(&failed)?;
-    let blobs = origin.blobs(&*disk, data)?;
-    if outside_swarm {
-        let marker = StateFile::marker(to.swarm().join(DETACH_FILE)).creating_directory();
-        marker.save(&*disk, &()).map_err(&failed)?;
-    } else if origin.is_member(&*disk) {
+fn make_node(origin: &Origin, to: &DataDirectory, options: RestoreOptions) -> Result<Copied, Failure> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    if !options.outside_swarm && origin.is_member(&*disk) {
         output::note(
             "this is the backup of a member of a swarm: the node joins that swarm again, and follows its deletions; to get \
              deleted images back, use --repository, or restore it into another directory with --outside-swarm",
         );
     }
-    let progress = CopyBar::of(blobs.bytes().map_err(&failed)?);
-    let copied = origin.copy(&disk, &blobs, to, false, move |bytes| progress.add(bytes)).map_err(&failed)?;
-    // Without its record of protection, the node might serve without logins.
+    let copied = restore::copy_backup(&disk, origin, to, options, |total| {
+        let bar = CopyBar::of(total);
+        move |bytes| bar.add(bytes)
+    })?;
     if !copied.lacks_keys {
-        restore::mark_restored(&*disk, to)?;
-        owner::hand_over(data)?;
-        Unfinished::finish(&*disk, to).map_err(&failed)?;
+        owner::hand_over(to.path())?;
+        Unfinished::finish(&*disk, to).map_err(not_written(to.path()))?;
     }
     Ok(copied)
 }
@@ -158,9 +146,10 @@ impl Restore {
         if let Some(name) = &self.repository {
             return Box::pin(repository::bring_back(&self.node, from, &origin, name)).await;
         }
-        let (to, outside_swarm, live) = (self.open_target()?, self.outside_swarm, self.live);
+        let to = self.open_target()?;
+        let options = RestoreOptions { outside_swarm: self.outside_swarm, live: self.live };
         let data = to.path().to_owned();
-        let copied = blocking(move || make_node(&origin, &to, outside_swarm, live)).await?;
+        let copied = blocking(move || make_node(&origin, &to, options)).await?;
         if copied.lacks_keys {
             let hint = "no node starts without the keys that are named above: run the command again as a user who can \
                         read them, or remove them from the backup";
