@@ -29,8 +29,8 @@ use crate::network::{Interface, Wires};
 use crate::process::{MachineClock, Process};
 use crate::{Checked, links};
 
-const DATA: &str = "/data";
-const BACKUP: &str = "/backup";
+pub(crate) const DATA: &str = "/data";
+pub(crate) const BACKUP: &str = "/backup";
 
 /// Where other machines reach the registry API.
 pub(crate) const PORT: u16 = 5000;

@@ -1,6 +1,7 @@
 //! Whole swarms and clusters in one process, under one seed. `docs/internals/simulation.md` explains it.
 #![cfg(test)]
 
+mod backups;
 mod bucket;
 mod census;
 mod change;

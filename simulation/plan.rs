@@ -140,6 +140,7 @@ pub(crate) enum Action {
     DeployAcross(Line, Change),
     /// A deletion is undone, possibly while a member has this fault.
     Undo(Slip, Option<Fault>),
+    Operate(Contest),
     Pull(&'static str, &'static str),
     PullAtFront(&'static str, &'static str),
     PushAtFront(Change),
@@ -186,6 +187,33 @@ pub(crate) enum Slip {
     Tag,
     Manifest,
     Repository,
+}
+
+/// What an operator or a client does to a repository on a bad day.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Rename,
+    RenameBack,
+    CancelRename,
+    Purge,
+    /// The backup is restored afterwards. Both are interrupted after so many operations of the disk.
+    BackUp(u64),
+    Push,
+    Collect,
+}
+
+/// An operation, and what happens while it runs. Each delay is in milliseconds since its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Contest {
+    pub(crate) first: Operation,
+    /// After a delay, a member gets another operation.
+    pub(crate) second: Option<(u64, usize, Operation)>,
+    /// After a delay, a member gets a fault.
+    pub(crate) fault: Option<(u64, usize, Fault)>,
+    /// The clock of a member is so many seconds ahead from the start.
+    pub(crate) skew: Option<(usize, i64)>,
+    /// How many seconds the faults last after the operations have answered.
+    pub(crate) outage_seconds: u64,
 }
 
 /// An action at the machine with this number. It is left out if that is not possible then.

@@ -43,10 +43,13 @@ pub(crate) enum Rare {
     OldTagMarked,
     ObjectBesideFault,
     ObjectRefused,
+    RenameBesideFault,
+    PurgeBesideFault,
+    BackupBesideOperation,
 }
 
 impl Rare {
-    pub(crate) const ALL: [Self; 37] = [
+    pub(crate) const ALL: [Self; 40] = [
         Self::Cluster,
         Self::FiveVoters,
         Self::Agent,
@@ -84,6 +87,9 @@ impl Rare {
         Self::OldTagMarked,
         Self::ObjectBesideFault,
         Self::ObjectRefused,
+        Self::RenameBesideFault,
+        Self::PurgeBesideFault,
+        Self::BackupBesideOperation,
     ];
 
     pub(crate) fn note_if(self, is_reached: bool) {

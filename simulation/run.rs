@@ -5,6 +5,7 @@ mod demands;
 mod lines;
 mod maintenance;
 mod objects;
+mod operations;
 mod pinned;
 mod slips;
 
@@ -227,6 +228,7 @@ impl Run {
             _ if !is_member => {}
             Action::DeployAcross(line, push) => self.deploy_across(at, line, push).await?,
             Action::Undo(slip, fault) => self.undo_slip(at, slip, fault).await?,
+            Action::Operate(contest) => Box::pin(self.operate(at, contest)).await?,
             Action::Fault(fault) => self.inflict(at, fault),
             Action::Restart => {
                 self.history.suspect([at]);

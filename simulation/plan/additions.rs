@@ -5,7 +5,8 @@
 use dockless_runtime::simulation::Random;
 
 use super::{
-    APP, ARTIFACTS, Action, Draw, Fault, FrontKind, IMMUTABLE, Kind, Line, Logins, Plan, Slip, Step, TAGS,
+    APP, ARTIFACTS, Action, Contest, Draw, Fault, FrontKind, IMMUTABLE, Kind, Line, Logins, Operation, Plan,
+    Slip, Step, TAGS,
 };
 use crate::change::{Change, INDEX, PLAIN_IMAGES, REFERRER, Upload};
 use crate::objects::{KEYS, ObjectRequest};
@@ -21,6 +22,12 @@ const HOUR_ONE_IN: usize = 10;
 
 /// The share of the seeds in which a deletion is undone.
 const SLIP_ONE_IN: u64 = 4;
+
+/// The share of the seeds with a rename, purge or backup beside other events.
+const CONTEST_ONE_IN: u64 = 2;
+
+/// More disk operations than most backups and restores have.
+const DISK_OPERATIONS_MAX: usize = 200;
 
 /// The number of single requests over S3 in a run without logins.
 const OBJECT_REQUESTS: usize = 6;
@@ -112,6 +119,39 @@ impl Draw<'_> {
             steps.extend([Get(key), List].map(|read| Step(reader, Action::Object(read))));
         }
         steps
+    }
+
+    /// Operations take between milliseconds and seconds, depending on the group and its lines.
+    fn delay_ms(&mut self) -> u64 {
+        let most = self.pick(&[30, 300, 3_000]);
+        self.random.below(most) as u64
+    }
+
+    fn contest(&mut self) -> Step {
+        use Operation::{BackUp, CancelRename, Collect, Purge, Push, Rename, RenameBack};
+        let (at, other) = self.pair();
+        let back_up = BackUp(self.random.below(DISK_OPERATIONS_MAX) as u64);
+        let first = self.pick(&[Rename, Rename, Purge, back_up]);
+        let mut rivals = vec![Rename, Purge, back_up];
+        if first == Rename {
+            rivals.extend([RenameBack, CancelRename, Push, Push]);
+        }
+        // A collection at one member only would differ from that of a single node.
+        if self.setup.has_faults {
+            rivals.push(Collect);
+        }
+        let mut contest = Contest { first, second: None, fault: None, skew: None, outage_seconds: 0 };
+        if !self.random.one_in(4) {
+            contest.second = Some((self.delay_ms(), self.pick(&[at, other, other]), self.pick(&rivals)));
+        }
+        if self.setup.has_faults && !self.random.one_in(4) {
+            contest.fault = Some((self.delay_ms(), self.pick(&[at, other]), self.absence()));
+            contest.outage_seconds = self.pick(&[0, 10, 100]);
+        }
+        if self.setup.has_faults && self.random.one_in(3) {
+            contest.skew = Some((self.pick(&[at, other]), self.pick(&[-3_600, -120, 120, 3_600])));
+        }
+        Step(at, Action::Operate(contest))
     }
 
     fn absence(&mut self) -> Fault {
@@ -299,6 +339,10 @@ impl Plan {
                 let steps = draw.objects_across_fault();
                 parts.insert(draw.random.below(parts.len() + 1), steps);
             }
+        }
+        if self.seed.is_multiple_of(CONTEST_ONE_IN) {
+            let step = draw.contest();
+            parts.insert(draw.random.below(parts.len() + 1), vec![step]);
         }
         Self { steps: parts.concat(), ..self }
     }
