@@ -61,6 +61,8 @@ mod pieces;
 #[cfg(test)]
 mod problems;
 #[cfg(test)]
+mod purged_copies;
+#[cfg(test)]
 mod releases;
 #[cfg(test)]
 mod retention;

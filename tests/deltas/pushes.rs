@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dockless_testkit::layer::Packing;
 use dockless_testkit::push::with_parameter;
-use dockless_testkit::wait::let_pass;
+use dockless_testkit::wait::{let_pass, until};
 use dockless_testkit::{Content, Image, Machine, pull};
 
 use super::{Link, release};
@@ -50,6 +50,18 @@ async fn a_rebuilt_layer_is_pushed_as_a_delta() {
     direct.push_manifest("alice/app", "3", &third.manifest).await;
     pull(&direct, "alice/app", "2", &second).await;
     pull(&direct, "alice/app", "3", &third).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_purge_removes_the_layer_that_an_agent_keeps_as_a_base() {
+    let image = release(Packing::Gzip, 1);
+    let (server, agent, password) = behind(&Arc::new(Link { is_slow: true.into(), ..Link::default() })).await;
+    agent.client().with_basic("alice", &password).push_image("alice/app", Some("1"), &image).await;
+    let is_kept = || crate::purged_copies::has_file(&agent.data(), &image.layers[1]);
+    assert!(is_kept());
+    server.ok("rm alice/app:1");
+    server.ok("bin purge alice/app:1");
+    until("the agent keeps the layer", async || !is_kept()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

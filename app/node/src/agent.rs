@@ -2,6 +2,7 @@
 
 mod containerd;
 mod hosts;
+mod purges;
 mod upkeep;
 mod upstreams;
 
@@ -27,6 +28,7 @@ use http::{HeaderValue, Request, Response};
 use parking_lot::Mutex;
 
 use self::hosts::MachineHosts;
+use self::purges::PurgeFollower;
 use self::upstreams::Upstreams;
 use super::Context;
 
@@ -45,6 +47,8 @@ pub(super) struct AgentParts {
     registries: Arc<AgentRegistries>,
     /// Until it runs.
     follower: Mutex<Option<Follower>>,
+    /// The `Authorization` of an agent at its cluster.
+    login: Option<HeaderValue>,
 }
 
 struct AgentRegistries {
@@ -79,6 +83,7 @@ impl AgentParts {
             Failure::usage(format!("cannot use `agent.servers` or `agent.ca`: {error}"))
         };
         let (mut servers, mut members, mut follower, mut cluster) = (None, None, None, None);
+        let mut own_login = None;
         if let Some(token) = agent.guest_token()? {
             let joined = super::guests::join(runtime, token, swarm, data).await?;
             let source = UpstreamRegistry::members(runtime.clone(), joined.clone(), &metrics);
@@ -97,6 +102,7 @@ impl AgentParts {
             let opened =
                 Follower::open(runtime.clone(), named.clone(), (&agent.servers, ca), &login, file).await;
             (servers, follower) = (Some(named), Some(opened.map_err(unusable)?));
+            own_login = follower.as_ref().map(Follower::login);
         }
         if let Some(servers) = &servers {
             servers.set_zone(&settings.swarm.zone);
@@ -121,7 +127,7 @@ impl AgentParts {
         let token = if agent.is_guest() { None } else { settings.own_agent_token(&*runtime.disk)? };
         let salt = token.map(|token| token.login_salt());
         let agent = Agent::open(runtime.clone(), registries.clone(), data.join(FILE), salt).await;
-        Ok(Some(Self { agent, registries, follower: follower.into() }))
+        Ok(Some(Self { agent, registries, follower: follower.into(), login: own_login }))
     }
 
     /// The sources of its registry.
@@ -139,6 +145,10 @@ impl AgentParts {
         let AgentRegistries { upstreams, swarm, .. } = &*self.registries;
         self.registries.engines.get_or_init(|| engines.to_vec());
         upkeep::start(context, upstreams.clone(), swarm.clone(), self.follower.lock().take());
+        if self.registries.has_cluster() {
+            let purges = PurgeFollower::new(self.agent.clone(), registry.clone(), self.login.clone());
+            context.runtime.spawn("follow purges", purges.run(context.runtime.clone()));
+        }
         for engine in engines.iter().filter(|_| !context.settings.agent.is_guest()) {
             let store = containerd::ContentStore {
                 runtime: context.runtime.clone(),

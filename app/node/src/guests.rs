@@ -183,6 +183,10 @@ impl GuestApi for Guests {
         Some(self.issuer()?.permit(guest.node, digest, expires_ms).to_string())
     }
 
+    fn receipt(&self, repository: &RepositoryName) -> Option<String> {
+        Some(self.issuer()?.receipt(repository.as_str()))
+    }
+
     fn welcome(&self, guest: &Guest, greeting: &[u8]) -> SwarmAnswer {
         let Greeting { addresses } = match serde_json::from_slice(greeting) {
             Ok(greeting) => greeting,

@@ -1,6 +1,6 @@
 //! Connects the swarm with the other parts of the node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use dockless_agent::Agent;
 use dockless_api::{Guest, MemberStream, Peer, SwarmAnswer, SwarmApi, SwarmParts, SwarmRequest};
@@ -99,7 +99,10 @@ pub(super) async fn start(
     let mut offered: Vec<Arc<dyn Source>> = match settings.swarm.engines.as_slice() {
         [] => Vec::new(),
         patterns => {
-            let offer = |engine| Arc::new(Offered { engine, patterns: patterns.to_vec() }) as Arc<dyn Source>;
+            let offer = |engine| {
+                let agent = services.agent.as_ref().map(|parts| Arc::downgrade(&parts.agent));
+                Arc::new(Offered { engine, patterns: patterns.to_vec(), agent }) as Arc<dyn Source>
+            };
             engines.into_iter().map(offer).collect()
         }
     };
@@ -310,9 +313,16 @@ impl SwarmApi for Api {
 struct Offered {
     engine: Arc<dyn Source>,
     patterns: Vec<Pattern>,
+    /// Set if this node is an agent.
+    agent: Option<Weak<Agent>>,
 }
 
 impl Offered {
+    /// The engine keeps an image that was purged, but an agent does not pass it on.
+    fn is_refused(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        self.agent.as_ref().and_then(Weak::upgrade).is_some_and(|agent| agent.refuses(repository, digest))
+    }
+
     fn offers(&self, repository: &RepositoryName) -> bool {
         self.patterns.iter().any(|pattern| pattern.matches(repository.as_str()))
     }
@@ -333,11 +343,11 @@ impl Source for Offered {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<Option<Manifest>, SourceError> {
-        if self.offers(&context.repository) {
-            self.engine.manifest(context, reference).await
-        } else {
-            Ok(None)
+        if !self.offers(&context.repository) {
+            return Ok(None);
         }
+        let manifest = self.engine.manifest(context, reference).await?;
+        Ok(manifest.filter(|manifest| !self.is_refused(&context.repository, &manifest.digest)))
     }
 
     async fn blob(
@@ -345,7 +355,10 @@ impl Source for Offered {
         context: &RequestContext,
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
-        if self.offers(&context.repository) { self.engine.blob(context, digest).await } else { Ok(None) }
+        if !self.offers(&context.repository) || self.is_refused(&context.repository, digest) {
+            return Ok(None);
+        }
+        self.engine.blob(context, digest).await
     }
 
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {

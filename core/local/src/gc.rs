@@ -12,6 +12,7 @@
 
 pub mod bin;
 pub mod cached_image;
+pub mod copies;
 mod due;
 pub mod eviction;
 mod files;

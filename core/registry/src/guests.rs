@@ -15,6 +15,10 @@ pub const GREETING_PATH: &str = "/guest/v1/greeting";
 /// a blob.
 pub const PERMIT_HEADER: &str = "dockless-permit";
 
+/// The response header in which a member sends a *receipt* to a guest. The receipt shows that the guest was allowed to
+/// pull from a repository, and so may learn what was purged there.
+pub const RECEIPT_HEADER: &str = "dockless-receipt";
+
 /// What a guest regularly tells each member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Greeting {

@@ -16,6 +16,7 @@
 //! of a *cluster* replicate one ledger, whereas each member of a *swarm* has its own.
 
 mod accounts;
+mod cached_copies;
 mod dated_tags;
 mod decryption;
 mod delete;
@@ -53,7 +54,9 @@ mod tests;
 
 pub use accounts::LedgerAccounts;
 pub use delete::{Deleter, Removed};
-pub use deleted::{Bin, BinContents, BinCursor, DeletedImage, Deletions, Purged, Restored};
+pub use deleted::{
+    Bin, BinContents, BinCursor, CachedContent, DeletedImage, Deletions, PurgeNotice, Purged, Restored,
+};
 pub use gate::decrypted::{DECRYPTED_PREFIX, Decrypted};
 pub use gate::{Gate, Meaning, MemberRegistry, ReadBack};
 pub use immutable::conflicts::TagConflict;

@@ -9,6 +9,15 @@ use serde::{Deserialize, Serialize};
 /// The path of the [`ServerList`]. An agent authenticates there with its token.
 pub const SERVERS_PATH: &str = "/agent/v1/servers";
 
+/// The path to which an agent or guest posts a list of `CachedContent`, and gets a `PurgeNotice`.
+pub const PURGES_PATH: &str = "/agent/v1/purges";
+
+/// The number of digests in one such request.
+pub const PURGE_QUERY_DIGESTS_MAX: usize = 2_000;
+
+/// Its maximum size, which suffices if each digest has a repository with the longest name.
+pub const PURGE_QUERY_BYTES_MAX: usize = 2 << 20;
+
 /// The header that holds the id of the responding server. Every response at [`SERVERS_PATH`] has it.
 pub const SERVER_HEADER: &str = "dockless-server";
 

@@ -2,6 +2,7 @@
 //!
 //! The span cache has a directory for each layer, with the parts (spans) of the layer that this node has fetched.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -78,6 +79,38 @@ impl Layers {
         Ok(())
     }
 
+    /// The layers in the span cache, each with the repositories that have it.
+    pub async fn cached_layers(&self) -> Result<Vec<(Digest, Vec<RepositoryName>)>, SpanError> {
+        let mut layers = Vec::new();
+        if self.data.is_none() {
+            return Ok(layers);
+        }
+        for ListedLayer { record, directory, .. } in self.read_directories().await? {
+            layers.extend(digest_of(&directory).map(|digest| (digest, record.repositories)));
+        }
+        Ok(layers)
+    }
+
+    /// Removes the layers that were deleted from all their repositories. A mounted layer stays.
+    pub async fn remove_cached(
+        &self,
+        deleted_from: &BTreeMap<Digest, Vec<RepositoryName>>,
+    ) -> Result<(), SpanError> {
+        if self.data.is_none() {
+            return Ok(());
+        }
+        for ListedLayer { record, directory, .. } in self.list().await? {
+            let Some(deleted) = digest_of(&directory).and_then(|digest| deleted_from.get(&digest)) else {
+                continue;
+            };
+            let _write_lock = self.directories.write().await;
+            if record.repositories.iter().all(|name| deleted.contains(name)) && !self.is_in_use(&directory) {
+                self.on_disk(move |disk| remove_tree(disk, &directory)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Closes the layers that nobody reads, and lists all cached layers with the time of their last use, most recent
     /// first. The list is empty until trimming is allowed.
     async fn list(&self) -> Result<Vec<ListedLayer>, SpanError> {
@@ -90,6 +123,10 @@ impl Layers {
             let _: Result<(), SpanError> = layer.save().await;
             self.recent.remove(&layer.cached.directory);
         }
+        self.read_directories().await
+    }
+
+    async fn read_directories(&self) -> Result<Vec<ListedLayer>, SpanError> {
         let root = self.directory("spans")?;
         let list = move |disk: &dyn Disk| {
             let mut entries = Vec::new();
@@ -149,16 +186,18 @@ fn used_ns(disk: &dyn Disk, directory: &Path) -> i128 {
     disk.stat(&CacheState::path(directory)).map_or(0, |stat| stat.changed_ns)
 }
 
+/// The layer in a directory, whose name is `ALGORITHM-HEX-SUFFIX`.
+fn digest_of(directory: &Path) -> Option<Digest> {
+    let (digest, _suffix) = directory.file_name()?.to_str()?.rsplit_once('-')?;
+    Digest::parse(&digest.replacen('-', ":", 1)).ok()
+}
+
 fn is_referenced(
     images: &dyn IsReferenced,
     record: &CacheState,
     directory: &Path,
 ) -> Result<bool, SpanError> {
-    // The name of the directory is `ALGORITHM-HEX-SUFFIX`, where the first two parts are the layer's digest.
-    let name = directory.file_name().unwrap_or_default().to_string_lossy();
-    let digest =
-        name.rsplit_once('-').and_then(|(digest, _)| Digest::parse(&digest.replacen('-', ":", 1)).ok());
-    let Some(digest) = digest else { return Ok(false) };
+    let Some(digest) = digest_of(directory) else { return Ok(false) };
     for repository in &record.repositories {
         if images.is_referenced(repository, &digest)? {
             return Ok(true);

@@ -25,6 +25,7 @@ use crate::token::{GUEST_PREFIX, TokenError, TokenKind, checksum, last_word, wit
 pub struct Issuer {
     guests: Secret,
     key: NodeKey,
+    receipts: Secret,
 }
 
 impl Issuer {
@@ -34,6 +35,7 @@ impl Issuer {
         Self {
             guests: Secret(members.derive("guests")),
             key: NodeKey::from_seed(members.derive("guest issuer")),
+            receipts: Secret(members.derive("guest receipts")),
         }
     }
 
@@ -41,6 +43,12 @@ impl Issuer {
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.key.id()
+    }
+
+    /// The text that only those guests have that were allowed to pull from a repository.
+    #[must_use]
+    pub fn receipt(&self, repository: &str) -> String {
+        hex::encode(&self.receipts.derive(repository))
     }
 
     /// The token for guests, which find their first member at one of `addresses`.

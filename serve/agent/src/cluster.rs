@@ -10,6 +10,7 @@ use dockless_common::call::Call;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX, SUPERSEDED_HEADER, UNCONFIRMED_HEADER};
+use dockless_rest::guests::RECEIPT_HEADER;
 use futures_util::future::Either;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
@@ -91,6 +92,10 @@ impl Agent {
             }
         };
         let (status, current) = (answer.status(), copies::digest_in(answer.headers()));
+        let receipt = answer.headers().get(RECEIPT_HEADER).and_then(|receipt| receipt.to_str().ok());
+        if let Some(receipt) = receipt {
+            self.memory.note_receipt(copy, receipt).await;
+        }
         // A client that may only push gets an answer to a `HEAD` too.
         let is_pull = *call.method == Method::GET || caller.token.is_some();
         let may_pull = is_pull && (status.is_success() || status == StatusCode::NOT_MODIFIED);

@@ -12,6 +12,7 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_registry::access::TokenKey;
 use dockless_registry::{Error, PUSHED_HEADER, STORED_HEADER, UNVERIFIED_HEADER};
+use dockless_rest::guests::RECEIPT_HEADER;
 use futures_util::future::Either;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header};
@@ -46,11 +47,12 @@ const SENT: [HeaderName; 14] = [
 ];
 
 /// The headers of the cluster that the client does not get.
-const DROPPED: [HeaderName; 5] = [
+const DROPPED: [HeaderName; 6] = [
     header::CONNECTION,
     header::DATE,
     header::TRANSFER_ENCODING,
     reply::TOKEN_KEY,
+    HeaderName::from_static(RECEIPT_HEADER),
     HeaderName::from_static("keep-alive"),
 ];
 

@@ -35,6 +35,7 @@ use dockless_common::query::Query;
 use dockless_common::reply;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName, Tag};
+use dockless_registry::gc::copies::CachedCopy;
 use dockless_registry::{Error, LinkMemory, RequestContext, STORED_HEADER, SourceError};
 use dockless_rest::agents::Publicity;
 use dockless_rest::node::ReceivedBytes;
@@ -259,6 +260,30 @@ impl Agent {
         Box::pin(async move {
             self.memory.save().await;
         })
+    }
+
+    /// A member's confirmation that this guest was allowed to pull from a repository.
+    #[must_use]
+    pub fn receipt(&self, copy: &RepositoryName) -> Option<String> {
+        self.memory.receipt(copy)
+    }
+
+    /// Refuses content during outages, until the cluster serves it again.
+    pub async fn refuse_purged(&self, copies: &[CachedCopy]) {
+        for (copy, digest) in copies {
+            if let Some(copy) = copy
+                && self.memory.add_refused(copy, digest)
+            {
+                tracing::info!(repository = %copy, %digest, "deleting the copy of purged content");
+            }
+        }
+        self.save().await;
+    }
+
+    /// Whether the cluster has purged or refused content, and not served it since.
+    #[must_use]
+    pub fn refuses(&self, copy: &RepositoryName, digest: &Digest) -> bool {
+        self.memory.was_refused(copy, digest)
     }
 
     /// Whether the cluster asks clients to log in; also if it does not answer.

@@ -1,6 +1,6 @@
 //! What an agent must know while its registries are down, also after a restart: the keys of the cluster's tokens, which
 //! content was public, when it arrived, which logins were allowed, and what was refused since. A guest also remembers who
-//! has pulled what.
+//! has pulled what, and its receipts.
 //!
 //! Content is remembered by digest, because a repository may have become private since, and have new images.
 
@@ -60,6 +60,8 @@ struct Stored {
     refused_logins: Vec<(String, u64)>,
     /// Content of mirrored registries, each with the time at which the agents first had it.
     cached: Vec<(String, u64)>,
+    /// Repositories, each with a member's confirmation that this guest was allowed to pull from it.
+    receipts: Vec<(String, String)>,
 }
 
 #[derive(Default)]
@@ -73,6 +75,7 @@ struct State {
     /// Apart from the allowed ones, which wrong passwords must not displace.
     refused_logins: LinkedHashMap<String, u64>,
     cached: LinkedHashMap<String, u64>,
+    receipts: LinkedHashMap<String, String>,
     is_changed: bool,
 }
 
@@ -105,6 +108,7 @@ impl Memory {
             allowed_logins: stored.allowed_logins.into_iter().collect(),
             refused_logins: stored.refused_logins.into_iter().collect(),
             cached: stored.cached.into_iter().collect(),
+            receipts: stored.receipts.into_iter().collect(),
             is_changed: true,
         });
         let salt = if stored.salt.is_empty() { hex_id(&*runtime.entropy, 16) } else { stored.salt };
@@ -179,12 +183,16 @@ impl Memory {
 
     /// Records a refusal on the disk, because a crash must not undo it.
     pub(crate) async fn note_refused(&self, copy: &RepositoryName, digest: &Digest) {
-        {
-            let mut state = self.state.lock();
-            let is_new = insert(&mut state.refused, entry(copy, digest));
-            state.is_changed |= is_new;
-        }
+        self.add_refused(copy, digest);
         self.save().await;
+    }
+
+    /// Returns whether the refusal is new. The caller saves it.
+    pub(crate) fn add_refused(&self, copy: &RepositoryName, digest: &Digest) -> bool {
+        let mut state = self.state.lock();
+        let is_new = insert(&mut state.refused, entry(copy, digest));
+        state.is_changed |= is_new;
+        is_new
     }
 
     pub(crate) fn forget_refused(&self, copy: &RepositoryName, digest: &Digest) {
@@ -234,6 +242,26 @@ impl Memory {
         if state.cached.len() > ENTRIES_MAX {
             state.cached.pop_front();
         }
+    }
+
+    pub(crate) fn receipt(&self, copy: &RepositoryName) -> Option<String> {
+        self.state.lock().receipts.get(&entry(copy, &"receipt")).cloned()
+    }
+
+    /// Records a new receipt on the disk, because the copies that follow it outlast a crash too.
+    pub(crate) async fn note_receipt(&self, copy: &RepositoryName, receipt: &str) {
+        {
+            let mut state = self.state.lock();
+            let earlier = state.receipts.insert(entry(copy, &"receipt"), receipt.to_owned());
+            if earlier.as_deref() == Some(receipt) {
+                return;
+            }
+            if state.receipts.len() > ENTRIES_MAX {
+                state.receipts.pop_front();
+            }
+            state.is_changed = true;
+        }
+        self.save().await;
     }
 
     pub(crate) fn salt(&self) -> &str {
@@ -304,6 +332,7 @@ impl Memory {
                 allowed_logins,
                 refused_logins,
                 cached,
+                receipts: state.receipts.clone().into_iter().collect(),
             }
         };
         let written = self.file.save_async(&self.runtime, &stored).await;

@@ -15,6 +15,7 @@ mod memory;
 mod objects;
 mod ollama;
 mod probe;
+mod purges;
 mod route;
 mod settings;
 mod trace;

@@ -97,6 +97,9 @@ pub trait GuestApi: Send + Sync {
     /// The permit with which a guest gets a blob from other guests. The caller has checked its client's permission.
     fn permit(&self, guest: &Guest, digest: Digest) -> Option<String>;
 
+    /// The proof that a guest was allowed to pull from a repository.
+    fn receipt(&self, repository: &RepositoryName) -> Option<String>;
+
     /// Answers the greeting of a guest with the addresses of members and of other guests.
     fn welcome(&self, guest: &Guest, greeting: &[u8]) -> SwarmAnswer;
 }

@@ -118,6 +118,12 @@ impl Follower {
         Ok(())
     }
 
+    /// The `Authorization` of the agent.
+    #[must_use]
+    pub fn login(&self) -> HeaderValue {
+        self.login.clone()
+    }
+
     /// Whether the last request to the servers has failed.
     #[must_use]
     pub fn is_failing(&self) -> bool {

@@ -328,7 +328,9 @@ impl Servers {
         // A change by the REST API or the console must not be made twice.
         let is_repeatable = matches!(body, Either::Left(_))
             && (method.is_safe()
-                || ["/v2/", "/token", "/extensions/"].iter().any(|start| target.starts_with(start)));
+                || ["/v2/", "/token", "/extensions/", "/agent/"]
+                    .iter()
+                    .any(|start| target.starts_with(start)));
         let (clock, clients, origins) = (&*self.runtime.clock, self.clients(), self.origins.lock().clone());
         let attempts = origins.len().max(ATTEMPTS_MIN);
         let mut last = Err(RequestError::Timeout(READ_MAX));

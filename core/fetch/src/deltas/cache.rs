@@ -3,6 +3,7 @@
 //!
 //! An agent (a cache in front of a cluster) also stores here the pushed layers that it keeps as [bases](super::pushed).
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -17,7 +18,7 @@ use dockless_runtime::{
     CacheEntry, Disk, DiskFile, Evictable, OpenMode, Priority, Runtime, Worker, async_trait,
 };
 
-use super::{DELTA_WINDOWS_MAX, Pair, RESPONSE_BYTES};
+use super::{DELTA_WINDOWS_MAX, Deltas, Pair, RESPONSE_BYTES};
 
 /// How long a delta is kept. Most nodes have pulled a new image by then. If a node asks later, the delta is made again.
 const KEPT_MS: u64 = 7 * 24 * 3_600 * 1_000;
@@ -179,6 +180,21 @@ impl DeltaCache {
                 .collect())
         };
         self.on_disk(list).await.unwrap_or_default()
+    }
+}
+
+impl Deltas {
+    /// The layers that the cached deltas rebuild, and the pushed layers.
+    pub async fn cached_targets(&self) -> Vec<Digest> {
+        let Some(cache) = &self.cache else { return Vec::new() };
+        cache.list().await.iter().filter(|file| file.is_complete()).filter_map(CacheFile::target).collect()
+    }
+
+    /// Removes the deltas that rebuild these layers, and the pushed layers among them.
+    pub async fn remove_cached(&self, layers: &BTreeSet<Digest>) {
+        let Some(cache) = &self.cache else { return };
+        let is_meant = |file: &CacheFile| file.target().is_some_and(|target| layers.contains(&target));
+        cache.remove_if(|file| file.is_complete() && is_meant(file)).await;
     }
 }
 

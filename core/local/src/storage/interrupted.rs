@@ -66,6 +66,11 @@ impl InterruptedDownloads {
         self.kept.get_or_init(read).await.lock()
     }
 
+    /// The blobs whose first parts are kept.
+    pub(crate) async fn list(&self) -> Vec<(RepositoryName, Digest)> {
+        self.kept().await.keys().cloned().collect()
+    }
+
     /// Removes and returns the upload that holds the first part of a blob. The caller must [keep](Self::keep) or delete
     /// the upload.
     pub async fn take(&self, repository: &RepositoryName, digest: &Digest) -> Option<UploadId> {

@@ -4,7 +4,7 @@
 //! its own bin entries. The members of a *cluster* replicate one ledger. Storage members keep replicas of content;
 //! cache members do not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +41,12 @@ const PURGE: Question<Purge, PurgedHere> = Question::new("bin/purge", ANSWER_WIT
 /// Release 0.4.0 refuses these two, and so never confirms a purge.
 const PLAN_PURGE: Question<PlanPurge, PurgePlan> = Question::new("bin/plan_purge", ANSWER_WITHIN);
 const REMAINS: Question<Remains, Vec<(Digest, Holder)>> = Question::new("bin/remains", ANSWER_WITHIN);
+/// Asks which repositories have these manifests and blobs. An agent waits five seconds for what follows from the answer.
+const HOLDERS: Question<BTreeSet<Digest>, Vec<(Digest, RepositoryName)>> =
+    Question::new("bin/holders", Duration::from_secs(3));
+
+/// The number of repositories that a member names for one manifest or blob.
+const HOLDERS_MAX: usize = 64;
 
 #[derive(Serialize, Deserialize)]
 struct List {
@@ -267,6 +273,34 @@ impl BinMembers {
         Ok((answers.into_iter().flatten().collect(), missing))
     }
 
+    /// The repositories that have each of `digests` at a storage member, and whether all of these members have answered.
+    pub(super) async fn holders(
+        &self,
+        digests: &BTreeSet<Digest>,
+    ) -> Result<(BTreeMap<Digest, BTreeSet<RepositoryName>>, bool), Error> {
+        self.catch_up().await?;
+        let is_settled = self.jobs.workers().is_settled;
+        let members = self.others_with_own_ledger(&BinScope::All);
+        let (mut answers, missing) = self.ask_all(&HOLDERS, &members, digests).await;
+        answers.push(self.own_holders(digests)?);
+        let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
+        for (digest, repository) in answers.into_iter().flatten() {
+            holders.entry(digest).or_default().insert(repository);
+        }
+        Ok((holders, is_settled && missing.is_empty()))
+    }
+
+    fn own_holders(&self, digests: &BTreeSet<Digest>) -> Result<Vec<(Digest, RepositoryName)>, Error> {
+        let view = self.local.view()?;
+        let mut found = Vec::new();
+        for digest in digests {
+            let mut repositories = view.manifest_holders(digest, HOLDERS_MAX)?;
+            repositories.extend(view.blob_holders(digest, None, HOLDERS_MAX)?);
+            found.extend(repositories.into_iter().map(|repository| (digest.clone(), repository)));
+        }
+        Ok(found)
+    }
+
     /// The other members that may have content of the repository.
     fn others(&self, repository: &RepositoryName) -> Vec<Worker> {
         let mut members = self.jobs.workers().others;
@@ -351,6 +385,11 @@ impl BinMembers {
         REMAINS.answer(&self.jobs, self, |this, member, Remains { repository, digests }| async move {
             this.admit(&member, &repository).await?;
             Ok(remains(&this.local, &repository, &digests).await?)
+        });
+        HOLDERS.answer(&self.jobs, self, |this, member, digests| async move {
+            let mut found = this.own_holders(&digests)?;
+            found.retain(|(_, repository)| this.jobs.shares_with(&member, repository));
+            Ok(found)
         });
     }
 

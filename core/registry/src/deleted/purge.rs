@@ -14,12 +14,16 @@ use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use parking_lot::Mutex;
 
-use super::purge_record::{Item, PurgeRecord, State, Target};
+use super::purge_notices::Notices;
+use super::purge_record::{Item, PurgeRecord, State, Target, UnsavedRecord};
 use super::{Bin, DeletedImage, unknown};
 use crate::operations::{Task, Tasks};
 
 /// The longest pause between two attempts to reach the members that have not confirmed a purge.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+const UNLISTED: &str = "the images are removed, but the full disk takes no list of them, so caches keep them and a \
+                        restore may bring them back: free space and purge again, without restarting the node";
 
 /// The result of a purge.
 #[derive(Clone, Debug)]
@@ -70,11 +74,20 @@ pub(crate) struct Purges {
     /// One runs at a time, so that none reports what another one is just removing.
     turn: tokio::sync::Mutex<()>,
     attempts: Mutex<HashMap<Target, Attempts>>,
+    /// The purges that have removed their content, but could not store the list of it.
+    unsaved: Mutex<BTreeMap<String, UnsavedRecord>>,
+    pub(super) notices: Notices,
 }
 
 impl Purges {
     pub(crate) fn new() -> Self {
-        Self { tasks: Tasks::new("purge"), turn: tokio::sync::Mutex::default(), attempts: Mutex::default() }
+        Self {
+            tasks: Tasks::new("purge"),
+            turn: tokio::sync::Mutex::default(),
+            attempts: Mutex::default(),
+            unsaved: Mutex::default(),
+            notices: Notices::new(),
+        }
     }
 
     /// Whether the worker tries again. The pauses double, and begin anew when a member returns.
@@ -121,7 +134,11 @@ impl Bin {
     /// Continues the purges that some member has not confirmed, and forgets those that ended a grace period ago.
     pub(crate) async fn resume_purges(&self, workers: &Workers) -> Result<(), Error> {
         let clock = &self.local.runtime.clock;
-        let headers = PurgeRecord::headers(&self.local)?;
+        let mut headers = PurgeRecord::headers(&self.local)?;
+        for UnsavedRecord { header, .. } in self.purges.unsaved.lock().values() {
+            headers.retain(|stored| stored.target != header.target);
+            headers.push(header.clone());
+        }
         self.purges.attempts.lock().retain(|target, _| headers.iter().any(|header| header.target == *target));
         let mut result = Ok(());
         for header in headers {
@@ -180,6 +197,10 @@ impl Bin {
             cluster.catch_up().await?;
         }
         let mut record = PurgeRecord::load(&self.local, target)?;
+        let unsaved = self.purges.unsaved.lock().get(&target.to_string()).cloned();
+        if let Some(unsaved) = unsaved {
+            record.restore(unsaved).await?;
+        }
         let spared_after_ms = match (starter, record.header()) {
             (Starter::Request, _) => {
                 Box::pin(self.select(target, &mut record)).await?;
@@ -229,7 +250,16 @@ impl Bin {
         let purged = Purged { images: record.listed(), bytes, kept, exposed: exposed(&remains), missing };
         let mut unwanted = &record.parts() - &purged.kept;
         unwanted.extend(purged.exposed.keys().cloned());
-        self.remember_purged(repository, unwanted, target.image.is_none()).await?;
+        if let Err(error) = self.remember_purged(repository, unwanted, target.image.is_none()).await {
+            // Nothing else may lead to the digests any more.
+            self.purges.unsaved.lock().extend(record.to_unsaved().map(|kept| (target.to_string(), kept)));
+            return Err(if error == Error::DiskFull {
+                Error::Unavailable(UNLISTED.to_owned())
+            } else {
+                error
+            });
+        }
+        self.purges.unsaved.lock().remove(&target.to_string());
         record.set_state(purged.state(self.local.runtime.clock.unix_ms())).await?;
         self.local.ledger.until_saved().await?;
         Ok(purged)

@@ -81,6 +81,15 @@ pub(super) struct PurgeRecord<'a> {
     target: &'a Target,
     header: Option<Header>,
     items: BTreeSet<Item>,
+    /// Those of `items` that the full disk has not taken yet.
+    unwritten: Vec<Item>,
+}
+
+/// A record in memory, while the full disk may lack it.
+#[derive(Clone)]
+pub(super) struct UnsavedRecord {
+    pub(super) header: Header,
+    items: Vec<Item>,
 }
 
 impl<'a> PurgeRecord<'a> {
@@ -89,13 +98,23 @@ impl<'a> PurgeRecord<'a> {
     }
 
     pub(super) fn load(local: &'a LocalStorage, target: &'a Target) -> Result<Self, Error> {
-        let mut record = Self { local, target, header: None, items: BTreeSet::new() };
+        let mut record = Self { local, target, header: None, items: BTreeSet::new(), unwritten: Vec::new() };
         let view = local.view()?;
         record.header = view.row(&record.header_key())?.as_deref().map(decode).transpose()?;
         for text in view.rows_below(&record.items_prefix())?.values() {
             record.items.extend(decode::<Vec<Item>>(text)?);
         }
         Ok(record)
+    }
+
+    pub(super) fn to_unsaved(&self) -> Option<UnsavedRecord> {
+        Some(UnsavedRecord { header: self.header.clone()?, items: self.items.iter().cloned().collect() })
+    }
+
+    pub(super) async fn restore(&mut self, unsaved: UnsavedRecord) -> Result<(), Error> {
+        self.header = Some(unsaved.header);
+        self.set_state(State::Unconfirmed).await?;
+        self.add(unsaved.items).await
     }
 
     pub(super) fn header(&self) -> Option<&Header> {
@@ -140,14 +159,17 @@ impl<'a> PurgeRecord<'a> {
         let Some(header) = &mut self.header else { return Ok(()) };
         header.state = state;
         let text = json!(header).to_string();
-        self.write(self.header_key(), Some(text)).await
+        self.write(self.header_key(), Some(text)).await.map(drop)
     }
 
     pub(super) async fn add(&mut self, mut items: Vec<Item>) -> Result<(), Error> {
         items.retain(|item| self.items.insert(item.clone()));
+        items.append(&mut self.unwritten);
         for page in items.chunks(ITEMS_PER_ROW) {
             let key = self.items_prefix() + &hex_id(&*self.local.runtime.entropy, 8);
-            self.write(key, Some(json!(page).to_string())).await?;
+            if !self.write(key, Some(json!(page).to_string())).await? {
+                self.unwritten.extend_from_slice(page);
+            }
         }
         Ok(())
     }
@@ -160,22 +182,24 @@ impl<'a> PurgeRecord<'a> {
         }
         self.header = None;
         self.items.clear();
-        self.write(self.header_key(), None).await
+        self.unwritten.clear();
+        self.write(self.header_key(), None).await.map(drop)
     }
 
-    async fn write(&self, key: String, after: Option<String>) -> Result<(), Error> {
+    /// Returns `false` if the disk is full.
+    async fn write(&self, key: String, after: Option<String>) -> Result<bool, Error> {
         let before = self.local.view()?.row(&key)?;
         if before == after {
-            return Ok(());
+            return Ok(true);
         }
         // If another member of the cluster has changed the row meanwhile, it runs the same purge, and its value stays.
         match self.local.change_rows(vec![AccountChange { key, before, after }]).await {
             // A purge is a way to free space, so it must work without its record.
             Err(Error::DiskFull) => {
                 tracing::warn!(purge = %self.target, "the full disk takes no record of a purge; a crash would leave files to garbage collection");
-                Ok(())
+                Ok(false)
             }
-            changed => changed.map(drop),
+            changed => changed.map(|_| true),
         }
     }
 

@@ -1,7 +1,9 @@
-//! Remembers what purges have removed, so that no restore of a repository brings it back from a backup. The rows have
-//! only digests, all members share them, and they stay, because a backup may be of any age.
+//! Remembers what purges have removed, so that no restore of a repository brings it back from a backup, and agents and
+//! guests delete their copies. The rows have only digests, all members share them, and they stay, because a backup or a
+//! cache may be of any age.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use dockless_local::Error;
 use dockless_meta::{AccountChange, RowKind, View};
@@ -25,8 +27,46 @@ struct Row {
     is_whole_repository: bool,
 }
 
+/// The content of all rows.
+#[derive(Default)]
+pub(super) struct PurgeList {
+    /// A hash of the keys of the rows, which are random; empty if there are none.
+    pub(super) version: String,
+    /// The repositories from which each manifest and blob was purged.
+    pub(super) repositories: HashMap<Digest, Vec<RepositoryName>>,
+}
+
+impl PurgeList {
+    /// Returns `earlier` if no row was added since. This call blocks the thread.
+    pub(super) fn read(view: &View, earlier: Option<Arc<Self>>) -> Result<Arc<Self>, Error> {
+        let prefix = prefix_of_all();
+        let rows = view.rows_below(&prefix)?;
+        if rows.is_empty() {
+            return Ok(Arc::default());
+        }
+        let keys = String::from_iter(rows.keys().map(String::as_str));
+        let version = Digest::sha256(keys.as_bytes()).hex().to_owned();
+        if let Some(earlier) = earlier.filter(|earlier| earlier.version == version) {
+            return Ok(earlier);
+        }
+        let mut repositories = HashMap::<_, Vec<_>>::new();
+        for (key, text) in &rows {
+            let name = key[prefix.len()..].split(' ').next().unwrap_or_default();
+            let Ok(repository) = RepositoryName::parse(name) else { continue };
+            for digest in decode(text)?.digests {
+                repositories.entry(digest).or_default().push(repository.clone());
+            }
+        }
+        Ok(Arc::new(Self { version, repositories }))
+    }
+}
+
+fn prefix_of_all() -> String {
+    format!("{}purged/", RowKind::Job.prefix())
+}
+
 fn prefix(repository: &RepositoryName) -> String {
-    format!("{}purged/{repository} ", RowKind::Job.prefix())
+    format!("{}{repository} ", prefix_of_all())
 }
 
 fn decode(text: &str) -> Result<Row, Error> {
@@ -60,14 +100,7 @@ impl Bin {
         for digests in Vec::from_iter(digests).chunks(DIGESTS_PER_ROW) {
             let key = prefix(repository) + &hex_id(&*self.local.runtime.entropy, 8);
             let after = Some(json!(Row { digests: digests.to_vec(), is_whole_repository }).to_string());
-            match self.local.change_rows(vec![AccountChange { key, before: None, after }]).await {
-                // A purge is a way to free space, so it must work on a full disk.
-                Err(Error::DiskFull) => {
-                    tracing::warn!(%repository, "the full disk takes no list of what was purged; a restore may bring it back");
-                }
-                Err(error) => return Err(error),
-                Ok(_) => {}
-            }
+            self.local.change_rows(vec![AccountChange { key, before: None, after }]).await?;
         }
         Ok(())
     }

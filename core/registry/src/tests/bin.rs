@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::fixture::{Machine, context, image, name, on_both, tag};
 use crate::access::Pattern;
-use crate::{BinScope, Caller, Deletions, Restored, Settings};
+use crate::{BinScope, CachedContent, Caller, Deletions, Restored, Settings};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
@@ -288,6 +288,62 @@ fn a_purge_removes_a_layer_that_a_client_has_just_asked_for() {
         assert!(machine.run(machine.registry.bin().purge(&name("app"), None)).unwrap().kept.is_empty());
         assert!(!machine.keeps_file(b"secret"));
     });
+}
+
+#[test]
+fn a_cache_learns_nothing_about_a_repository_that_it_may_not_read() {
+    let machine = Machine::memory(Settings::default());
+    let [promoted, secret] = [("a", &b"shared"[..]), ("b", b"secret")]
+        .map(|(tag, layer)| machine.push_layers("app", Some(tag), &[layer]));
+    machine.push_layers("prod", Some("a"), &[b"shared"]);
+    let [promoted, secret] = [promoted, secret].map(|manifest| Digest::sha256(&manifest));
+    let ask = |repository: &str, may_read: bool| {
+        let digests = vec![promoted.clone(), secret.clone(), Digest::sha256(b"other")];
+        let cached = [CachedContent { repository: Some(name(repository)), receipt: None, digests }];
+        let notice = machine.run(machine.registry.bin().purge_notice(&cached, &|_| may_read)).unwrap();
+        (BTreeSet::from_iter(notice.purged.into_iter().map(|(_, digest)| digest)), notice.undecided)
+    };
+    machine.remove_repository();
+    assert_eq!(ask("app", true), (BTreeSet::new(), BTreeSet::new()));
+    machine.run(machine.registry.bin().purge(&name("app"), None)).unwrap();
+    machine.simulation.run_for(Duration::from_secs(5));
+
+    let only_the_secret = (BTreeSet::from([secret.clone()]), BTreeSet::from([promoted.clone()]));
+    for repository in ["app", "prod", "none"] {
+        assert_eq!(ask(repository, false), only_the_secret, "{repository}");
+    }
+    assert_eq!(ask("prod", true), only_the_secret);
+    assert_eq!(ask("app", true), (BTreeSet::from([promoted.clone(), secret.clone()]), BTreeSet::new()));
+}
+
+#[test]
+fn a_purge_on_a_full_disk_fails_until_its_list_is_stored() {
+    for is_repeated in [true, false] {
+        let machine = Machine::durable(Simulation::new(1), Settings::default());
+        machine.push_layers("app", Some("a"), &[b"secret"]);
+        machine.push_layers("app", Some("b"), &[b"fine"]);
+        machine.remove("a");
+        let reference = Reference::parse("a").unwrap();
+        let purge = || machine.run(machine.registry.bin().purge(&name("app"), Some(&reference)));
+        let disk = machine.simulation.disk();
+        disk.set_capacity(1 << 40);
+        let used = (1 << 40) - disk.free_bytes(Path::new("/")).unwrap();
+        disk.set_capacity(used + 100_000);
+        machine.simulation.run_for(Duration::from_secs(5));
+        for _ in 0..2 {
+            assert!(matches!(purge(), Err(Error::Unavailable(why)) if why.contains("full disk")));
+            assert!(!machine.keeps_file(b"secret"));
+        }
+        disk.set_capacity(1 << 40);
+        machine.simulation.run_for(Duration::from_secs(2));
+        if is_repeated {
+            purge().unwrap();
+        } else {
+            machine.simulation.run_for(HOUR);
+        }
+        let (listed, _) = machine.registry.bin().purged_content(&name("app"), None).unwrap();
+        assert!(listed.contains(&Digest::sha256(b"secret")));
+    }
 }
 
 #[test]

@@ -24,11 +24,12 @@ use dockless_legacy::search;
 use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Action, Caller, Credentials, Refusal};
-use dockless_rest::agents::SERVERS_PATH;
+use dockless_rest::agents::{PURGES_PATH, SERVERS_PATH};
+use dockless_rest::guests::RECEIPT_HEADER;
 use dockless_runtime::pool::Lease;
 use dockless_v2 as v2;
 use http::request::Parts;
-use http::{HeaderMap, Method, StatusCode, header};
+use http::{HeaderMap, HeaderName, Method, StatusCode, header};
 
 use super::{Answer, FromOtherMachine, Handler, Incoming, head, loopback, ollama};
 
@@ -91,6 +92,7 @@ impl Handler {
             path if path.starts_with("/extensions/") => self.answer_signatures(path, query, request).await,
             "/healthz" | "/readyz" | "/metrics" => self.answer_health(&path, &query, request).await,
             SERVERS_PATH => Box::pin(self.list_servers(request)).await,
+            PURGES_PATH => Box::pin(self.list_purged_copies(request)).await,
             path if path.starts_with("/admin/v1/") || path.starts_with("/api/v1/") => {
                 self.answer_api(path, query, request).await
             }
@@ -217,6 +219,12 @@ impl Handler {
             }
             _ => v2::answer(&mut call, &endpoint).await?,
         };
+        if matches!(connection.peer, Peer::Guest(_))
+            && response.status() == StatusCode::NOT_MODIFIED
+            && let Some(receipt) = self.receipt_for(&call, &endpoint)
+        {
+            reply::set(response.headers_mut(), HeaderName::from_static(RECEIPT_HEADER), &receipt);
+        }
         if legacy::needs_absolute_location(&call)
             && let Some(path) = response.headers().get(header::LOCATION).and_then(|path| path.to_str().ok())
             && path.starts_with('/')

@@ -1,0 +1,129 @@
+//! An agent or guest asks its servers which of its copies were purged, and deletes those.
+//!
+//! A round is one request. It names only the copies that are new, or that the servers have left undecided. After a
+//! start, and when the servers' list of purges has a new version, all copies are named.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dockless_agent::{Agent, Chunks};
+use dockless_oci::RepositoryName;
+use dockless_registry::gc::copies::CachedCopy;
+use dockless_registry::{CachedContent, Error, PurgeNotice, Registry};
+use dockless_rest::agents::{PURGE_QUERY_BYTES_MAX, PURGE_QUERY_DIGESTS_MAX, PURGES_PATH};
+use dockless_runtime::{Runtime, Worker};
+use dockless_upstream::CLUSTER;
+use futures_util::StreamExt as _;
+use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
+
+/// The time between two rounds. A purge takes effect within a minute even if one of them fails.
+const ASK_EVERY: Duration = Duration::from_secs(20);
+
+/// Follows the purges of the registry behind an agent or guest.
+pub(super) struct PurgeFollower {
+    agent: Arc<Agent>,
+    registry: Registry,
+    /// The `Authorization` of an agent. A guest has none.
+    login: Option<HeaderValue>,
+    /// The version of the servers' last answer; empty if they know of no purge.
+    version: String,
+    /// The copies that no purge of this version concerns.
+    cleared: BTreeSet<CachedCopy>,
+}
+
+impl PurgeFollower {
+    pub(super) fn new(agent: Arc<Agent>, registry: Registry, login: Option<HeaderValue>) -> Self {
+        Self { agent, registry, login, version: String::new(), cleared: BTreeSet::new() }
+    }
+
+    pub(super) async fn run(mut self, runtime: Runtime) {
+        let mut worker = Worker::every(&runtime, "deleting the copies of purged images", ASK_EVERY);
+        while worker.next_round().await {
+            let version = self.version.clone();
+            let mut result = Box::pin(self.check_copies()).await;
+            if result.is_ok() && self.version != version {
+                result = Box::pin(self.check_copies()).await;
+            }
+            worker.record(&result);
+        }
+    }
+
+    /// Asks about the copies that are not cleared, and deletes the purged ones.
+    async fn check_copies(&mut self) -> Result<(), Error> {
+        let mut copies = BTreeSet::new();
+        if !self.version.is_empty() {
+            copies = self.registry.cached_copies(&format!("{CLUSTER}/")).await?;
+        }
+        self.cleared.retain(|copy| copies.contains(copy));
+        let open = Vec::from_iter(copies.difference(&self.cleared).cloned());
+        let mut pages = Vec::from_iter(open.chunks(PURGE_QUERY_DIGESTS_MAX));
+        if pages.is_empty() {
+            pages.push(&[]);
+        }
+        for page in pages {
+            let Some(notice) = self.ask(page).await else { return Ok(()) };
+            if notice.version != self.version {
+                self.version = notice.version;
+                self.cleared.clear();
+            }
+            let mut purged = Vec::new();
+            for copy in page {
+                let (name, digest) = copy;
+                if notice.purged.contains(&(name.as_ref().and_then(name_at_servers), digest.clone())) {
+                    purged.push(copy.clone());
+                } else if !notice.undecided.contains(digest) {
+                    self.cleared.insert(copy.clone());
+                }
+            }
+            if !purged.is_empty() {
+                // In an outage, a cache that has missed the purge could send the content back.
+                self.agent.refuse_purged(&purged).await;
+                self.registry.delete_copies(&purged).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` without an answer. Servers of 0.4.0 give none, and an outage is listed as a problem already.
+    async fn ask(&self, copies: &[CachedCopy]) -> Option<PurgeNotice> {
+        let mut query = Vec::new();
+        for group in copies.chunk_by(|one, other| one.0 == other.0) {
+            let name = group[0].0.as_ref();
+            query.push(CachedContent {
+                repository: name.and_then(name_at_servers),
+                receipt: name.and_then(|name| self.agent.receipt(name)),
+                digests: group.iter().map(|(_, digest)| digest.clone()).collect(),
+            });
+        }
+        let mut request = Request::new(Bytes::from(serde_json::to_vec(&query).ok()?));
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = Uri::from_static(PURGES_PATH);
+        request.headers_mut().extend(self.login.clone().map(|login| (header::AUTHORIZATION, login)));
+        let answer = self.agent.registries().send_briefly(request, true).await.ok()?;
+        let status = answer.status();
+        let body = read(answer.into_body()).await?;
+        if status != StatusCode::OK {
+            tracing::debug!(%status, "the servers do not say what was purged; the cache keeps its copies");
+            return None;
+        }
+        serde_json::from_slice(&body).ok()
+    }
+}
+
+fn name_at_servers(copy: &RepositoryName) -> Option<RepositoryName> {
+    RepositoryName::parse(copy.as_str().strip_prefix(CLUSTER)?.strip_prefix('/')?).ok()
+}
+
+/// A notice repeats parts of the query, and so has the same limit.
+async fn read(mut chunks: Chunks) -> Option<Vec<u8>> {
+    let mut body = Vec::new();
+    while let Some(bytes) = chunks.next().await {
+        body.extend_from_slice(&bytes.ok()?);
+        if body.len() > PURGE_QUERY_BYTES_MAX {
+            return None;
+        }
+    }
+    Some(body)
+}
