@@ -33,7 +33,7 @@ pub(crate) fn consent(question: &str, answered: bool, instead: &str) -> Result<(
         return Err(Failure::usage("cannot ask for confirmation, because standard input is not a terminal")
             .hint(format!("give {instead}")));
     }
-    let mut terminal = output::err(Form::Lines);
+    let mut terminal = output::err(Form::Message);
     let _ = write!(terminal, "{question} [y/N] ").and_then(|()| terminal.flush());
     let mut answer = String::new();
     let read = io::Read::take(io::stdin().lock(), ANSWER_BYTES_MAX).read_line(&mut answer);

@@ -60,7 +60,7 @@ where
 {
     let form = match format {
         LogFormat::Json => Form::Json,
-        LogFormat::Text => Form::Lines,
+        LogFormat::Text => Form::Message,
     };
     let lines = fmt::layer().with_writer(move || Escaping::new(std::io::stderr(), form)).with_ansi(false);
     match format {

@@ -117,10 +117,10 @@ impl Vulnerable {
 }
 
 /// Quotes a cell, and prevents CSV injection: package names are untrusted, and a spreadsheet would run text that begins
-/// with a character such as `=` as a formula.
+/// with a character such as `=` as a formula. A line break would forge a row for programs that read lines.
 fn csv_cell(text: &str) -> String {
     let escape = if text.starts_with(['=', '+', '-', '@', '\t', '\r']) { "'" } else { "" };
-    format!("\"{escape}{}\"", text.replace('"', "\"\""))
+    format!("\"{escape}{}\"", text.replace('"', "\"\"").replace('\n', "\\n"))
 }
 
 /// A vulnerability in one image.

@@ -92,7 +92,7 @@ impl ApiError {
     pub fn into_response(mut self) -> Response<ResponseBody> {
         // Clients print a message as it is.
         for error in &mut self.body.errors {
-            error.message = escaped(&error.message, Form::Lines).into_owned();
+            error.message = escaped(&error.message, Form::Message).into_owned();
         }
         let mut response = reply::json(self.status, self.body.to_json());
         let headers = response.headers_mut();

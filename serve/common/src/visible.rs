@@ -8,12 +8,17 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
+/// The start of each further line of a message.
+const CONTINUATION: &str = "  | ";
+
 /// What a text is, which decides what stays as it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// A name or a cell of a table, which must stay on its line.
     Word,
-    /// Text that keeps its line breaks and tabs.
+    /// One message, which may quote foreign text. Its further lines are marked, so that none passes for another message.
+    Message,
+    /// Text that keeps its line breaks and tabs. Its foreign parts must have been escaped in another form.
     Lines,
     /// JSON. The result is JSON with the same value.
     Json,
@@ -25,6 +30,13 @@ pub fn escaped(text: &str, form: Form) -> Cow<'_, str> {
     let mut shown = String::new();
     let mut copied = 0;
     for (at, letter) in text.char_indices() {
+        if letter == '\n' && form == Form::Message {
+            let rest = &text[at + 1..];
+            if !rest.is_empty() && !rest.starts_with(CONTINUATION) {
+                shown.extend([&text[copied..=at], CONTINUATION]);
+                copied = at + 1;
+            }
+        }
         // Without a line feed, a carriage return would overwrite its line.
         let is_layout =
             letter == '\n' || letter == '\t' || (letter == '\r' && text[at..].starts_with("\r\n"));
@@ -52,7 +64,8 @@ fn is_invisible(letter: char) -> bool {
     letter.escape_debug().len() > 1 && format!("a{letter}").escape_debug().count() > 2
 }
 
-/// A writer that passes on [`escaped`] text. Bytes that are not UTF-8 become replacement characters.
+/// A writer that passes on [`escaped`] text. Bytes that are not UTF-8 become replacement characters. With
+/// [`Form::Message`], each write must be a whole message.
 pub struct Escaping<W: Write> {
     inner: W,
     form: Form,
@@ -106,6 +119,13 @@ mod tests {
         let middle = r"\u{1b}[2J\u{9b}\u{202e}\u{e0041}\r.";
         assert_eq!(escaped(TEXT, Form::Lines), format!("{start}\t{middle}\r\n"));
         assert_eq!(escaped(TEXT, Form::Word), format!("{start}\\t{middle}\\r\\n"));
+    }
+
+    #[test]
+    fn a_message_marks_its_further_lines_once() {
+        let shown = escaped("one\nerror: two\r\n\n\u{1b}\n", Form::Message);
+        assert_eq!(shown, "one\n  | error: two\r\n  | \n  | \\u{1b}\n");
+        assert_eq!(escaped(&shown, Form::Message), shown);
     }
 
     #[test]

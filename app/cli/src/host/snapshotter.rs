@@ -72,7 +72,7 @@ impl Snapshotter {
                 Failure::failed("the snapshotter needs root to mount file systems").hint("run it as root")
             );
         }
-        let form = if self.node.json { Form::Json } else { Form::Lines };
+        let form = if self.node.json { Form::Json } else { Form::Message };
         let format = tracing_subscriber::fmt().with_writer(move || output::err(form)).with_target(false);
         if self.node.json {
             format.json().init()

@@ -134,7 +134,11 @@ fn print_status(node: &NodeArgs, answer: &Received<ClusterStatus>) -> Result<(),
 
 /// The state of the cluster for people.
 fn status(answer: &ClusterStatus) -> String {
-    let problems: String = answer.problems.iter().flat_map(|problem| ["warning: ", problem, "\n"]).collect();
+    let problems: String = answer
+        .problems
+        .iter()
+        .map(|problem| String::from("warning: ") + &output::visible(problem) + "\n")
+        .collect();
     if !answer.joined {
         if !problems.is_empty() {
             return problems;

@@ -254,7 +254,8 @@ fn status(answer: &SwarmStatus) -> String {
         let others = members(swarm.members.iter().cloned().map(Provider::Member));
         return format!("{guest}, and these are other guests:\n\n{others}");
     }
-    let mut text = format!("this node is {} {:.8} at {}\n", swarm.name, swarm.id, swarm.addresses.join(" "));
+    let own = format!("this node is {} {:.8} at {}", swarm.name, swarm.id, swarm.addresses.join(" "));
+    let mut text = output::visible(&own) + "\n";
     if swarm.members.is_empty() {
         text.push_str("no other member yet; `dockless swarm token` prints the command for others\n");
     } else {
@@ -272,7 +273,7 @@ fn status(answer: &SwarmStatus) -> String {
         ));
         for one in &swarm.repositories {
             let problem = one.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
-            text.push_str(&format!("  {} ({}){problem}\n", one.name, one.copies));
+            text.push_str(&format!("  {} ({}){}\n", one.name, one.copies, output::visible(&problem)));
         }
     }
     if let count @ 1.. = swarm.copies_away {

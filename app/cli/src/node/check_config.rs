@@ -125,7 +125,7 @@ async fn show_running(data: &Path, has_file: bool) -> Result<Option<StoredSettin
     let stored: Result<Option<StoredSettings>, Failure> =
         async { AdminClient::connect(data).await?.ask_optional(op::ShowSettings::at()).await }.await;
     let commented = |title: &str, lines: &[&str]| {
-        output::line(&format!("\n# {title}"))?;
+        output::text(&format!("\n# {title}\n"))?;
         lines.iter().try_for_each(|line| output::line(format!("# {line}").trim_end()))
     };
     match stored {

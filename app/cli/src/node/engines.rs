@@ -58,7 +58,7 @@ fn shown(engines: &[Engine]) -> String {
         {
             let Some(text) = text else { continue };
             let named = if text.contains(name) { String::new() } else { format!("{name}: ") };
-            notes.push_str(&format!("{named}{before}{text}\n"));
+            notes.push_str(&(output::visible(&format!("{named}{before}{text}")) + "\n"));
         }
     }
     if notes.is_empty() { table.render() } else { format!("{}\n{notes}", table.render()) }

@@ -170,10 +170,13 @@ async fn history(node: &NodeArgs) -> Result<(), Failure> {
 
 /// The changes and their effects.
 fn described(applied: &AppliedSettings) -> Vec<String> {
-    let changes = applied.changes.iter().map(ToString::to_string);
-    let texts = changes.chain(applied.effects.iter().map(|effect| format!("effect: {}", effect.description)));
-    let texts = texts.chain(applied.connections.iter().map(ToString::to_string));
-    texts.flat_map(|text| Vec::from_iter(text.lines().map(output::visible))).collect()
+    let mut lines = Vec::new();
+    for change in &applied.changes {
+        lines.extend(change.to_string().lines().map(str::to_owned));
+    }
+    lines.extend(applied.effects.iter().map(|effect| format!("effect: {}", effect.description)));
+    lines.extend(applied.connections.iter().map(ToString::to_string));
+    lines
 }
 
 /// Sends a change, whose `body` takes the version and whether it is a dry run, and prints the result.

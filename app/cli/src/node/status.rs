@@ -105,7 +105,7 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
         lines.push(("certificate", format!("{}: {}", domain.name, until.as_deref().unwrap_or("none yet"))));
     }
     lines.extend(trust.map(|trust| ("fingerprint", trust.fingerprint.clone())));
-    lines.iter().map(|(name, value)| format!("{name:<13}{value}\n")).collect()
+    lines.iter().map(|(name, value)| format!("{name:<13}{}\n", output::visible(value))).collect()
 }
 
 /// The role of a guest, and its members.

@@ -112,10 +112,11 @@ impl Stop {
         }
         if let Some(count) = uncopied {
             output::note(&format!(
-                "no other member has confirmed {}: {}\nstart this node again while another member runs, and keep its disk until then",
+                "no other member has confirmed {}: {}",
                 safe::repositories(count),
                 repositories.join(", ")
             ));
+            output::note("start this node again while another member runs, and keep its disk until then");
         }
         output::line("stopped")
     }

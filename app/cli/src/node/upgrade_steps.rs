@@ -33,8 +33,8 @@ pub(super) async fn show(data: &Path, keys: &[Table], has_settings: bool) -> Res
     for name in too_old_members(&*disk, data).await {
         output::note(&output::visible(&format!("warning: {}", Incompatible::TooOld(name))));
     }
-    output::line(&format!(
-        "\n# Release {} has run this node. These steps of the upgrade may concern it:",
+    output::text(&format!(
+        "\n# Release {} has run this node. These steps of the upgrade may concern it:\n",
         output::visible(&from)
     ))?;
     if release::is_before_previous(&from) {

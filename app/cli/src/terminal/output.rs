@@ -54,9 +54,9 @@ pub(crate) fn replace_line(text: &str) {
     let _ = write(io::stderr(), &format!("\r\x1b[K{}", visible(text)));
 }
 
-/// Writes one line to standard output.
+/// Writes one line to standard output. If it has line breaks, the further lines are marked.
 pub(crate) fn line(line: &str) -> Result<(), Failure> {
-    text(&format!("{line}\n"))
+    write(Escaping::new(io::stdout(), Form::Message), &format!("{line}\n"))
 }
 
 /// Like [`line`], with short digests if it is wider than the terminal.
@@ -85,7 +85,8 @@ fn with_short_digests(text: &str) -> String {
     short
 }
 
-/// Writes text to standard output. It is not an error if the reader is gone, as with `| head`.
+/// Writes text to standard output. Its foreign parts must have passed [`visible`]. It is not an error if the reader is
+/// gone, as with `| head`.
 ///
 /// # Errors
 /// If standard output cannot be written, for example because the disk is full.
@@ -102,9 +103,9 @@ fn write(mut out: impl Write, text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Writes a line to standard error, so that scripts do not read it.
+/// Writes a [`line`] to standard error, so that scripts do not read it.
 pub(crate) fn note(text: &str) {
-    let _ = err(Form::Lines).write_all(format!("{text}\n").as_bytes());
+    let _ = err(Form::Message).write_all(format!("{text}\n").as_bytes());
 }
 
 /// Writes a value as JSON to standard output.
@@ -251,7 +252,7 @@ impl Table {
     }
 }
 
-/// Keeps text from others on its line: escapes line breaks too, which all other output passes on.
+/// Keeps text from others on its line: escapes line breaks too, which [`text`] passes on.
 pub(crate) fn visible(text: &str) -> String {
     escaped(text, Form::Word).into_owned()
 }

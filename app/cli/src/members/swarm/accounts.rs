@@ -141,7 +141,7 @@ pub(super) fn status(swarm: &Membership) -> String {
             "  `dockless swarm resolve {name}` removes it, and leaves all below {name}/ to the other"
         ));
     }
-    format!("\n{}\n", lines.join("\n"))
+    format!("\n{}\n", Vec::from_iter(lines.iter().map(|line| output::visible(line))).join("\n"))
 }
 
 fn listed(names: &[String]) -> String {

@@ -40,12 +40,14 @@ pub(super) async fn offer(run: &Arc<Run>, source: ImageSource) -> Result<(), Fai
     } else {
         let size = output::size(*bytes);
         output::note(&format!(
-            "{name} of {origin} ({platform}, {size}) is offered until Ctrl-C. Visitors run:\n"
+            "{name} of {origin} ({platform}, {size}) is offered until Ctrl-C. Visitors run:"
         ));
+        output::note("");
         output::line(&format!("curl -fg {} | docker load", urls[0]))?;
         let (id, manifest) = (output::digits(id), output::digits(manifest));
+        output::note("");
         output::note(&format!(
-            "\n`docker images` then shows the id {id}, or {manifest} with the containerd image store."
+            "`docker images` then shows the id {id}, or {manifest} with the containerd image store."
         ));
         if urls.len() > 1 {
             output::note(&format!("In other networks, the address is {}", urls[1..].join(" or ")));
