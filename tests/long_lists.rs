@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
 
+use dockless_oci::{Algorithm, media_type};
 use dockless_testkit::command::{CommandResult, on};
+use dockless_testkit::image::index;
 use dockless_testkit::process::Options;
 use dockless_testkit::{Content, ImageBuilder, Process};
 use futures_util::{StreamExt as _, stream};
@@ -49,6 +51,33 @@ async fn push_tags(node: &Process, repository: &str, count: usize) {
     push_all(node, &image.manifest, (1..count).map(|tag| (repository.to_owned(), tag.to_string()))).await;
 }
 
+/// Pushes `count` different manifests without content. `name` gives the repository and the tag of each.
+async fn push_indexes(node: &Process, count: usize, name: fn(usize) -> (String, String)) {
+    let client = &node.client();
+    let push = |number: usize| async move {
+        let (repository, tag) = name(number);
+        let manifest =
+            index(Algorithm::Sha256, &[], &json!({ "annotations": { "number": number.to_string() } }));
+        client.push_manifest(&repository, &tag, &manifest).await;
+    };
+    stream::iter(0..count).for_each_concurrent(32, push).await;
+}
+
+/// Gives the first snapshot of the new volume `data` so many tags.
+async fn push_snapshots(node: &Process, count: usize) {
+    run(node, "volume create data --size 64MiB").expect(0);
+    run(node, "volume snapshot data 0").expect(0);
+    let client = node.client();
+    let request = client.get("/v2/volumes/data/manifests/0").header("accept", media_type::OCI_INDEX);
+    let bytes = request.send().await.expect(200).body.to_vec();
+    let manifest = Content::new(Algorithm::Sha256, media_type::OCI_INDEX, bytes);
+    push_all(node, &manifest, (1..count).map(|tag| ("volumes/data".to_owned(), tag.to_string()))).await;
+}
+
+async fn get(node: &Process, path: &str) -> Value {
+    node.client().get(&format!("/api/v1/{path}")).send().await.expect(200).json()
+}
+
 /// The number of items in a list, which must differ in `field`.
 fn distinct(list: &Value, field: &str) -> usize {
     let items = list.as_array().unwrap();
@@ -84,6 +113,89 @@ async fn long_lists_of_tags_and_of_the_bin_have_each_entry_once() {
 }
 
 #[tokio::test]
+async fn a_repository_that_grows_between_two_pages_is_listed() {
+    let node = start(&[], "");
+    push_indexes(&node, 1_100, |number| (format!("team/{number}"), "1".to_owned())).await;
+    let first = get(&node, "repositories?sort=size").await;
+    node.client().push_image("team/0", Some("2"), &ImageBuilder::new(1).build()).await;
+    let path = format!("repositories?sort=size&after={}", first["next"].as_str().unwrap());
+    assert_eq!(distinct(&get(&node, &path).await["repositories"], "/name"), 100);
+    let sorted_again = get(&node, &path).await;
+    assert_eq!((distinct(&sorted_again["repositories"], "/name"), sorted_again.get("next")), (99, None));
+
+    let usage = run(&node, "du --json").expect(0).json();
+    assert_eq!(
+        (distinct(&usage["repositories"], "/name"), &usage["total"]["repositories"]),
+        (1_100, &json!(1_100))
+    );
+    assert_eq!(usage["repositories"][0]["name"], "team/0");
+    assert_eq!(run(&node, "du").expect(0).stdout.matches(" team/").count(), 1_100);
+    assert_eq!(run(&node, "gc --dry-run").expect(0).stdout.matches("stays").count(), 1_101);
+}
+
+#[tokio::test]
+async fn a_long_plan_has_each_expired_tag_once() {
+    let node = start(&[], "[[gc.retention]]\nrepositories = \"app\"\nkeep_tags = \"*0\"\n");
+    push_indexes(&node, 1_100, |number| ("app".to_owned(), number.to_string())).await;
+    let plan = run(&node, "gc --dry-run app").expect(0);
+    plan.assert_stderr("990 tags and 990 manifests will be deleted");
+    assert_eq!(plan.stdout.lines().count(), 1 + 990 + 1_100);
+    assert_eq!(distinct(&run(&node, "gc --dry-run --json").expect(0).json()["manifests"], "/digest"), 1_100);
+}
+
+#[tokio::test]
+async fn snapshots_have_pages_only_on_request() {
+    let node = start(&[], "");
+    push_snapshots(&node, 1_100).await;
+    let whole = get(&node, "volumes/data/snapshots").await;
+    assert_eq!((distinct(&whole["snapshots"], "/tag"), whole.get("next")), (1_100, None));
+    let inspected = run(&node, "volume inspect data --json").expect(0).json();
+    assert_eq!((&inspected["snapshots"], &inspected["name"]), (&whole["snapshots"], &json!("data")));
+    assert_eq!(run(&node, "volume inspect data").expect(0).stdout.matches("\nsnapshot ").count(), 1_100);
+
+    let first = get(&node, "volumes/data/snapshots?n=1000").await;
+    let path = format!("volumes/data/snapshots?n=1000&after={}", first["next"].as_str().unwrap());
+    let (kept, forgotten) = (get(&node, &path).await, get(&node, &path).await);
+    assert_eq!((distinct(&kept["snapshots"], "/tag"), &kept), (100, &forgotten));
+    node.client().get("/api/v1/volumes/data/snapshots?after=x").send().await.expect(400);
+}
+
+#[tokio::test]
+async fn the_pages_of_a_search_share_one_reading_of_the_tags() {
+    let node = start(&vec!["zlib".to_owned(); 200], "");
+    push_tags(&node, "scanned", 1_100).await;
+    run(&node, "scan scanned:0 --wait").expect(0);
+    let first = get(&node, "vulnerabilities?q=zlib").await;
+    run(&node, "tag scanned:0 new").expect(0);
+    let path = format!("vulnerabilities?q=zlib&after={}", first["next"].as_str().unwrap());
+    let (kept, read_again) = (get(&node, &path).await, get(&node, &path).await);
+    let count = |page: &Value| distinct(&page["findings"], "/vulnerability/id");
+    assert_eq!(count(&first) + count(&kept), 200);
+    let tags = |page: &Value| page["findings"][0]["tags"].as_array().unwrap().len();
+    assert_eq!((tags(&kept), tags(&read_again)), (1_100, 1_101));
+}
+
+#[tokio::test]
+async fn a_line_break_in_the_name_of_a_package_forges_no_line() {
+    let policy = "[[trust.policy]]\nrepositories = \"scanned\"\nrefuse_severity = \"high\"\n";
+    let node = start(&["zlib\nforged".to_owned()], policy);
+    push_tags(&node, "scanned", 1).await;
+    let texts = [
+        run(&node, "scan scanned:0 --wait").expect(1).stdout,
+        run(&node, "vulnerable zlib --csv").expect(0).stdout,
+        run(&node, "files scanned:0").expect(1).stderr,
+        node.client().get("/v2/scanned/manifests/0").send().await.expect(403).json()["errors"][0]["message"]
+            .as_str()
+            .unwrap()
+            .to_owned(),
+    ];
+    for text in texts {
+        assert!(text.contains("forged") && !text.contains("\nforged"), "{text}");
+    }
+    assert!(!node.stderr().contains("\nforged"), "{}", node.stderr());
+}
+
+#[tokio::test]
 async fn a_quota_releases_a_deletion_from_a_long_bin() {
     let node = start(&[], "[[storage.quotas]]\nrepositories = \"team/**\"\nbytes = \"150KB\"\n");
     for repository in ["other", "team/a", "team/app"] {
@@ -109,6 +221,13 @@ async fn a_page_of_findings_ends_within_an_image_with_many_tags() {
     assert_eq!(run(&node, "vulnerable zlib --csv").expect(0).stdout.lines().count(), 1_201);
     let scans = run(&node, "scan scanned:0 --json").expect(0).json();
     assert_eq!(distinct(&scans["report"]["vulnerabilities"], "/id"), 1_200);
+    assert_eq!((&scans["state"], scans["report"].get("next")), (&json!("passed"), None));
+    assert_eq!(run(&node, "scan scanned:0").expect(0).stdout.matches("CVE-").count(), 1_200);
+
+    let path = "repositories/scanned/scans/0?q=cve-2&n=100";
+    let first = get(&node, path).await;
+    let rest = get(&node, &format!("{path}&after={}", first["report"]["next"].as_str().unwrap())).await;
+    assert_eq!((distinct(&rest["report"]["vulnerabilities"], "/id"), rest["report"].get("next")), (11, None));
 }
 
 #[tokio::test]
@@ -167,4 +286,24 @@ async fn accounts_have_pages_only_on_request() {
         assert_eq!([names(&first), names(&second)].concat(), names(&whole));
         assert_eq!((names(&whole).len(), whole.get("next"), second.get("next")), (3, None, None));
     }
+}
+
+#[tokio::test]
+async fn a_rename_names_a_public_pattern_of_a_later_page() {
+    let node = start(&[], "[access]\naccounts = true\n");
+    let password = run(&node, "user add a --administrator --json").expect(0).json()["password"].clone();
+    let client = node.client().with_basic("a", password.as_str().unwrap());
+    client.push_image("team/old", Some("1"), &ImageBuilder::new(1).build()).await;
+    for name in (0..1_000).map(|number| format!("team/{number}")).chain(["team/old".to_owned()]) {
+        let body = json!({ "repositories": name, "public": true }).to_string();
+        client
+            .post("/api/v1/public")
+            .header("content-type", "application/json")
+            .body(body)
+            .send()
+            .await
+            .expect(200);
+    }
+    let renamed = run(&node, "rename team/old team/new --json").expect(0).json();
+    assert_eq!(renamed["no_longer_apply"], json!(["public access for team/old"]));
 }

@@ -6,12 +6,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use dockless_oci::{Algorithm, media_type};
-use dockless_testkit::image::index;
 use dockless_testkit::process::binary;
 use dockless_testkit::{Content, ImageBuilder, Process};
 use serde_json::json;
 
-use super::{push_all, push_tags, run, start};
+use super::{push_indexes, push_snapshots, push_tags, run, start};
 
 /// The unit of the times in `/proc`, and so the error of each.
 const TICK_MS: u64 = 10;
@@ -19,16 +18,8 @@ const TICK_MS: u64 = 10;
 /// What a command that holds one page may need beyond its memory for a short list.
 const LEVEL_KIB: u64 = 8 << 10;
 
-/// Whether a command prints each page as it arrives.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Output {
-    Streamed,
-    Whole,
-}
-
 struct Cost {
     words: &'static str,
-    output: Output,
     node_ms: u64,
     command_ms: u64,
     node_growth_kib: u64,
@@ -50,7 +41,7 @@ fn peak_kib(process: u32) -> u64 {
     line.map_or(0, |line| line.split_whitespace().nth(1).unwrap().parse().unwrap())
 }
 
-fn measure(node: &Process, words: &'static str, output: Output, entries: usize) -> Cost {
+fn measure(node: &Process, words: &'static str, entries: usize) -> Cost {
     let path = node.directory().path().join("output");
     // This resets the peak.
     fs::write(format!("/proc/{}/clear_refs", node.id()), "5").unwrap();
@@ -68,7 +59,7 @@ fn measure(node: &Process, words: &'static str, output: Output, entries: usize) 
     let node_ms = stat(node.id()).1 - before_ms;
     assert!(fs::read_to_string(path).unwrap().lines().count() >= entries, "{words}");
     let node_growth_kib = peak_kib(node.id()).saturating_sub(before_kib);
-    Cost { words, output, node_ms, command_ms, node_growth_kib, command_kib }
+    Cost { words, node_ms, command_ms, node_growth_kib, command_kib }
 }
 
 /// Ten times the entries may cost twelve times the processor time.
@@ -88,27 +79,25 @@ async fn compare(costs: impl AsyncFn(usize) -> Vec<Cost>) {
     for (short, long) in pairs {
         let (short_ms, long_ms) = (short.node_ms + short.command_ms, long.node_ms + long.command_ms);
         assert!(long_ms <= 12 * (short_ms + 2 * TICK_MS), "{}", short.words);
-        assert!(
-            short.output == Output::Whole || long.command_kib <= short.command_kib + LEVEL_KIB,
-            "{}",
-            short.words
-        );
+        assert!(long.command_kib <= short.command_kib + LEVEL_KIB, "{}", short.words);
     }
 }
 
-fn streamed(node: &Process, lists: &[&'static str], entries: usize) -> Vec<Cost> {
-    lists.iter().map(|words| measure(node, words, Output::Streamed, entries)).collect()
+fn measure_all(node: &Process, lists: &[&'static str], entries: usize) -> Vec<Cost> {
+    lists.iter().map(|words| measure(node, words, entries)).collect()
 }
 
 #[tokio::test]
 #[ignore = "long: pushes 55,000 tags"]
 async fn tags_and_the_bin_cost_in_proportion() {
     compare(async |entries| {
-        let node = start(&[], "");
-        push_tags(&node, "app", entries).await;
-        let mut costs = streamed(&node, &["tags app", "tags app --json", "tags app --newest"], entries);
-        run(&node, "rm app --yes").expect(0);
-        costs.extend(streamed(&node, &["bin ls", "bin ls --json"], entries));
+        let node = start(&vec!["zlib".to_owned(); 20], "");
+        push_tags(&node, "scanned", entries).await;
+        run(&node, "scan scanned:0 --wait").expect(0);
+        let lists = ["tags scanned", "tags scanned --json", "tags scanned --newest", "vulnerable zlib"];
+        let mut costs = measure_all(&node, &lists, entries);
+        run(&node, "rm scanned --yes").expect(0);
+        costs.extend(measure_all(&node, &["bin ls", "bin ls --json"], entries));
         costs
     })
     .await;
@@ -119,11 +108,30 @@ async fn tags_and_the_bin_cost_in_proportion() {
 async fn repositories_cost_in_proportion() {
     compare(async |entries| {
         let node = start(&[], "");
-        let names = (0..entries).map(|number| (format!("team/{number}"), "1".to_owned()));
-        push_all(&node, &index(Algorithm::Sha256, &[], &json!({})), names).await;
-        let mut costs = streamed(&node, &["ls", "ls --json"], entries);
-        costs.push(measure(&node, "du", Output::Whole, entries));
-        costs
+        push_indexes(&node, entries, |number| (format!("team/{number}"), "1".to_owned())).await;
+        measure_all(&node, &["ls", "ls --json", "du", "du --json", "gc --dry-run"], entries)
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "long: pushes 55,000 manifests"]
+async fn the_plan_of_a_retention_rule_costs_in_proportion() {
+    compare(async |entries| {
+        let node = start(&[], "[[gc.retention]]\nrepositories = \"app\"\nkeep_tags = \"*\"\n");
+        push_indexes(&node, entries, |number| ("app".to_owned(), number.to_string())).await;
+        measure_all(&node, &["gc --dry-run app"], entries)
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "long: pushes 55,000 tags"]
+async fn snapshots_cost_in_proportion() {
+    compare(async |entries| {
+        let node = start(&[], "");
+        push_snapshots(&node, entries).await;
+        measure_all(&node, &["volume inspect data"], entries)
     })
     .await;
 }
@@ -149,10 +157,14 @@ async fn files_and_vulnerabilities_cost_in_proportion() {
         // Neither the scan nor the index of the layer is a cost of the list.
         run(&node, "scan scanned:1 --wait --severity critical").expect(0);
         run(&node, "files scanned:1 /0").expect(0);
-        let mut costs =
-            streamed(&node, &["files scanned:1", "vulnerable zlib", "vulnerable zlib --csv"], entries);
-        costs.push(measure(&node, "scan scanned:1", Output::Whole, entries));
-        costs
+        let lists = [
+            "files scanned:1",
+            "vulnerable zlib",
+            "vulnerable zlib --csv",
+            "scan scanned:1",
+            "scan scanned:1 --json",
+        ];
+        measure_all(&node, &lists, entries)
     })
     .await;
 }

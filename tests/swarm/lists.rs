@@ -154,3 +154,22 @@ async fn a_tag_list_of_several_pages_is_complete_or_refused() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_repositories_of_two_members_are_listed_in_pages() {
+    let a = member(151, None, &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    let b = member(151, Some(a.port()), &[("DOCKLESS_SWARM_COPIES", "1")], &[]);
+    a.knows(1).await;
+    b.knows(1).await;
+    let manifest =
+        dockless_testkit::image::index(dockless_oci::Algorithm::Sha256, &[], &serde_json::json!({}));
+    let clients = [a.client(), b.client()];
+    let names = Vec::from_iter((0..1_010).map(|number| format!("team/{number:04}")));
+    for (name, client) in names.iter().zip(clients.iter().cycle()) {
+        client.push_manifest(name, "1", &manifest).await;
+    }
+    assert_eq!(Vec::from_iter(a.run(&["ls", "--swarm"]).expect(0).stdout.lines()), names);
+    let listed = b.run(&["ls", "--swarm", "--json"]).expect(0).json();
+    assert_eq!(listed["repositories"], serde_json::json!(names));
+    assert!(listed["elsewhere"].as_array().unwrap().contains(&"team/1008".into()), "{}", listed["elsewhere"]);
+}

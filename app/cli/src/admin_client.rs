@@ -43,6 +43,9 @@ const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("dockless/", en
 /// The maximum size of a response. Pages of lists stay below 1 MiB; a manifest can have 4 MiB, and twice that in JSON.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
+/// The same for the result of long work. A restore or purge names up to 500,000 images, each in less than 1 KiB.
+const RESULT_BYTES_MAX: usize = 512 << 20;
+
 /// The time limit for a response. Lists have pages, and longer work is a job (`jobs.rs`).
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -188,7 +191,7 @@ impl AdminClient {
     ) -> Result<O::Answer, Failure> {
         let path = request.to_string();
         let response = self.download(request, body).await?;
-        decode(&path, &self.whole(response, ANSWER_BYTES_MAX).await?)
+        decode(&path, &self.whole(response, RESULT_BYTES_MAX).await?)
     }
 
     fn target<O: Typed>(&self, request: &Operation<O>) -> (Method, String) {

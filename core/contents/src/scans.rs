@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use dockless_access::Pattern;
 use dockless_fetch::Fetcher;
-use dockless_local::LocalStorage;
+use dockless_local::{KeptLists, LocalStorage};
+use dockless_oci::{Digest, Tag};
 
 use crate::classifier::Classifier;
 use crate::jobs::Jobs;
@@ -40,8 +41,13 @@ pub const SCAN_KEY_ROWS: &str = "key/scan/";
 /// other key is valid.
 const REPLACEMENT_PURPOSE: &str = "scan/replacement";
 
+/// The tagged images of a repository with their tags, in the order of their digests.
+pub type ImageTags = Arc<[(Digest, Vec<Tag>)]>;
+
 /// Reads the results of scans.
 pub struct ScanResults {
+    /// The repositories within which a page of a search for vulnerabilities has ended.
+    pub searches: KeptLists<ImageTags>,
     /// The scans that are configured on this node.
     pub(crate) scopes: Vec<ScanScope>,
     pub(crate) local: Arc<LocalStorage>,

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod changes;
 pub(crate) mod deleted;
+pub(crate) mod largest;
 pub(crate) mod name_cache;
 pub(crate) mod settle;
 pub(crate) mod usage;
@@ -18,6 +19,7 @@ use dockless_meta::view::View;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
+use crate::stored::largest::SizeOrders;
 use crate::stored::name_cache::NameCache;
 use crate::stored::usage::RecentUsage;
 
@@ -32,6 +34,7 @@ pub struct Stored {
     pub(crate) authors: Arc<crate::authors::Authors>,
     pub(crate) usage: Arc<RecentUsage>,
     pub(crate) name_cache: Arc<NameCache>,
+    pub(crate) size_orders: Arc<SizeOrders>,
 }
 
 impl Stored {

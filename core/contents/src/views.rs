@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use dockless_fetch::{Fetcher, Mirror, ReadAhead};
-use dockless_local::Upkeep;
+use dockless_local::{KeptLists, Upkeep};
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Lru, MetricRegistry};
 
@@ -117,6 +117,7 @@ impl Views {
             authors: shared.authors.clone(),
             usage: shared.usage.clone(),
             name_cache: shared.name_cache.clone(),
+            size_orders: Arc::default(),
         });
         let reader = Arc::new(Reader {
             resolver: Resolver { local: local.clone(), fetcher: fetcher.clone(), mirror: mirror.clone() },
@@ -130,6 +131,7 @@ impl Views {
         let scans = Arc::new(ScanResults {
             scopes: shared.scans.clone(),
             tables: ParsedTables::default(),
+            searches: KeptLists::default(),
             local: local.clone(),
             fetcher: fetcher.clone(),
             jobs: jobs.clone(),

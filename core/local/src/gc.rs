@@ -45,12 +45,13 @@ use tokio::sync::RwLockWriteGuard;
 
 pub use self::due::{due_ms, untagged_for};
 use self::forecast::{Forecast, Space};
-use self::plan::Planned;
+use self::plan::{Planned, RuleResults};
 use self::retention::Pruner;
 use self::uses::{Inquiry, UseTracker};
 use self::wanted::Wanted;
 use crate::error::Error;
 use crate::fetch::Fetch;
+use crate::kept_lists::KeptLists;
 use crate::settings::{StorageSettings, is_bucket};
 use crate::signature_tag::signature_tags;
 use crate::storage::LocalStorage;
@@ -208,6 +209,8 @@ pub struct GarbageCollector {
     forecasting: tokio::sync::Mutex<()>,
     /// The space that will become free, and when that was calculated.
     known_space: Mutex<Option<(Duration, Space)>>,
+    /// Lets the pages of a plan share one evaluation of the retention rule.
+    planning: KeptLists<Arc<RuleResults>>,
     /// The error of the latest failed deletion. A complete run clears it.
     pub(crate) deletion_problem: Mutex<Option<String>>,
     /// When retention last reached the end of the repositories, in milliseconds since 1970.
@@ -227,6 +230,7 @@ impl GarbageCollector {
             running: tokio::sync::Mutex::default(),
             forecasting: tokio::sync::Mutex::default(),
             known_space: Mutex::default(),
+            planning: KeptLists::default(),
             deletion_problem: Mutex::default(),
             retention_ms: Mutex::default(),
         }
@@ -425,11 +429,27 @@ impl GarbageCollector {
         }
         self.uses.synchronize().await?;
         let pruner = self.pruner(fetcher, self.local.runtime.job(USAGE_JOB));
-        let tags = pruner.evaluate_rule(repository, HashSet::new(), &mut Inquiry::default()).await?;
-        let repository = repository.clone();
-        let after = after.cloned();
-        let work = move || plan::plan(&pruner, &repository, tags, after.as_ref(), limit);
-        self.local.runtime.blocking("plan", work).await?
+        let clock = &*self.local.runtime.clock;
+        let key = |last: &Digest| format!("{repository}@{last}");
+        let results = match after.and_then(|after| self.planning.take(clock, &key(after))) {
+            Some(results) => results,
+            None => {
+                let tags = pruner.evaluate_rule(repository, HashSet::new(), &mut Inquiry::default()).await?;
+                Arc::new(RuleResults::new(tags))
+            }
+        };
+        let work = {
+            let (repository, results, after) = (repository.clone(), results.clone(), after.cloned());
+            move || plan::plan(&pruner, &repository, &results, after.as_ref(), limit)
+        };
+        let page = self.local.runtime.blocking("plan", work).await??;
+        if page.len() == limit
+            && let Some(last) = page.last()
+        {
+            let tags = results.tag_count();
+            self.planning.keep(clock, key(&last.digest), results, tags);
+        }
+        Ok(page)
     }
 
     pub(crate) async fn space(self: &Arc<Self>, fetcher: Arc<dyn Fetch>) -> Result<Space, Error> {

@@ -17,6 +17,7 @@ mod fetch;
 pub mod gc;
 pub mod jobs;
 mod keep;
+mod kept_lists;
 mod names;
 mod page;
 mod quota;
@@ -42,6 +43,7 @@ pub use content::{BlobBody, BlobContent, Manifest, ManifestHead, Origin};
 pub use error::Error;
 pub use fetch::Fetch;
 pub use keep::{Keep, Retention};
+pub use kept_lists::{KEPT_ENTRIES_MAX, KeptLists};
 pub use names::{
     AnnouncedChange, AwaitedImage, BlobLink, Copies, LatestBuild, Missing, NameSync, Names, NamesError,
     TagAnswers,

@@ -118,7 +118,7 @@ pub use dockless_local::{
     QuotaUse, Requester, SMALL_BYTES_MAX, ScrubStatus, SharedKeys, StorageSettings, TagAnswers, Uploads,
     VolumeSize, VolumeStorage, gc, is_bucket, signature_subject, signature_tags,
 };
-pub use dockless_local::{Survey, VolumeOfMember};
+pub use dockless_local::{KeptLists, Survey, VolumeOfMember};
 pub use dockless_meta::BinScope;
 pub use dockless_meta::command::TagCondition;
 pub use dockless_spans::{

@@ -267,6 +267,9 @@ pub struct SwarmRepositories {
     pub repositories: Vec<RepositoryName>,
     /// Those of them of which this node has no whole replica.
     pub elsewhere: Vec<RepositoryName>,
+    /// The `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// The large layers that the node exchanges with other members now.

@@ -335,7 +335,7 @@ operations! {
 
     /// List the snapshots of a volume, oldest first
     ListSnapshots(volume) = Get "/volumes/{volume}/snapshots", Repository(Pull);
-        NoBody => volumes::Snapshots;
+        [N_OR_ALL, AFTER] NoBody => volumes::Snapshots;
 
     /// Take a snapshot of a volume
     TakeSnapshot(volume) = Post "/volumes/{volume}/snapshots", Repository(Push);
@@ -537,7 +537,7 @@ operations! {
 
     /// List the repositories of all members
     ListSwarmRepositories() = Get "/swarm/repositories", Operator;
-        NoBody => nodes::SwarmRepositories;
+        [N_OR_ALL, AFTER] NoBody => nodes::SwarmRepositories;
 
     /// List the members that have a repository
     LocateRepository(repository) = Get "/swarm/repositories/{repository}", Operator;

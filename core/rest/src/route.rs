@@ -69,7 +69,14 @@ impl Route {
         Err(RouteError::Method(allow_header))
     }
 
-    /// The value of the placeholder `{name}`, if the path has that placeholder.
+    /// Adds a parameter of the query, for a handler that gets only the route.
+    #[must_use]
+    pub fn with(mut self, name: &'static str, value: String) -> Self {
+        self.parts.push((name, value));
+        self
+    }
+
+    /// The value of the placeholder `{name}`, or of the parameter that was added under that name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.parts.iter().find(|(placeholder, _)| *placeholder == name).map(|(_, value)| value.as_str())

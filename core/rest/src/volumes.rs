@@ -123,6 +123,9 @@ pub struct RemovedVolume {
 pub struct Snapshots {
     /// Oldest first.
     pub snapshots: Vec<SnapshotRow>,
+    /// The `after` of the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// A snapshot.

@@ -18,7 +18,7 @@ use dockless_rest::operations::{self as op, Operation};
 use dockless_rest::route::Route;
 use http::{Response, StatusCode};
 
-use super::{Node, json, last_use, own_rules, page, read};
+use super::{Node, json, last_use, own_rules, page_or_all, read};
 
 fn user_row(accounts: &Accounts, name: String, user: User, times: &UseTimes) -> UserRow {
     let last_used_ms = times.users.get(&name).copied();
@@ -68,8 +68,7 @@ pub(super) async fn list(
     route: &Route,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let (accounts, caller) = (accounts(node)?, &call.caller);
-    let (n, after) = page(&call.query)?;
-    let n = if call.query.page_size()?.is_some() { n.max(1) } else { usize::MAX };
+    let (n, after) = page_or_all(&call.query)?;
     // One more item shows whether the list continues.
     let (after, limit) = (after.unwrap_or_default(), n.saturating_add(1));
     match route.operation {

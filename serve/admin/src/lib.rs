@@ -142,6 +142,12 @@ fn page(query: &Query) -> Result<(usize, Option<&str>), ApiError> {
     Ok((n, query.get("after").filter(|after| !after.is_empty())))
 }
 
+/// Like [`page`], for a list that is returned whole if the request has no `n`.
+fn page_or_all(query: &Query) -> Result<(usize, Option<&str>), ApiError> {
+    let (n, after) = page(query)?;
+    Ok((if query.page_size()?.is_some() { n.max(1) } else { usize::MAX }, after))
+}
+
 /// Parses the JSON body of a request.
 fn parse_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(bytes)

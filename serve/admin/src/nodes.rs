@@ -11,7 +11,7 @@ use dockless_rest::operations::{Operation, Request, Typed};
 use dockless_rest::route::Route;
 use http::{Response, StatusCode, header};
 
-use super::{BODY_BYTES_MAX, Node};
+use super::{BODY_BYTES_MAX, Node, page_or_all};
 
 /// Passes a request to the swarm or the cluster.
 pub(super) async fn administer(
@@ -26,7 +26,12 @@ pub(super) async fn administer(
     if let Some(audit) = node.audit.filter(|_| route.operation == Operation::LeaveSwarm) {
         audit.hand_over().await;
     }
-    match swarm.api.administer(route, &body).await {
+    let mut route = route.clone();
+    if route.operation == Operation::ListSwarmRepositories {
+        let (n, after) = page_or_all(&call.query)?;
+        route = route.with("n", n.to_string()).with("after", after.unwrap_or_default().to_owned());
+    }
+    match swarm.api.administer(&route, &body).await {
         SwarmAnswer::Json(status, body) => {
             let mut response = reply::json(status, body);
             reply::set(response.headers_mut(), header::CACHE_CONTROL, "no-store");

@@ -59,22 +59,23 @@ async fn report(
     let wrong = |message: &str| ApiError::bad(ErrorCode::Unsupported, message.to_owned());
     let given = |name: &str| call.query.get(name).map(str::trim).filter(|value| !value.is_empty());
     let lowest = lowest_severity(call)?;
-    let skipped: usize = given("after")
-        .map_or(Ok(0), str::parse)
-        .map_err(|_| wrong("`after` must be the `next` of the previous page"))?;
     let sought = given("q").unwrap_or_default().to_lowercase();
+    // A cursor is a position in the whole list. That of a search has a mark, because 0.4.0 counts only the matches.
+    let mark = if sought.is_empty() { "" } else { "at-" };
+    let start: usize = given("after")
+        .map_or(Some(0), |after| after.strip_prefix(mark)?.parse().ok())
+        .ok_or_else(|| wrong("`after` must be the `next` of the previous page"))?;
     let all = match &scan.result {
         Some(result) => call.registry.scans().vulnerabilities(&context.repository, result).await?,
         None => Arc::default(),
     };
-    let matching = all.iter().filter(|one| {
+    let mut matching = all.iter().enumerate().skip(start).filter(|(_, one)| {
         let mut names = one.aliases.iter().chain([&one.id, &one.package]);
         one.severity >= lowest
             && (sought.is_empty() || names.any(|name| name.to_lowercase().contains(&sought)))
     });
-    let mut rest = matching.skip(skipped);
-    let found = Vec::from_iter(rest.by_ref().take(n.max(1)).cloned());
-    let next = rest.next().map(|_| (skipped + found.len()).to_string());
+    let found = Vec::from_iter(matching.by_ref().take(n.max(1)).map(|(_, one)| one.clone()));
+    let next = matching.next().map(|(position, _)| format!("{mark}{position}"));
     let rules = call.registry.policy().policy_rules(&context.repository);
     let now_ms = call.runtime.clock.unix_ms();
     let row = |vulnerability| VulnerabilityRow {

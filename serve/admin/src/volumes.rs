@@ -16,7 +16,7 @@ use dockless_volumes::{
 };
 use http::{Response, StatusCode};
 
-use super::{Node, json, page, read};
+use super::{Node, json, page, page_or_all, read};
 
 /// The volume in the path of a request.
 pub(super) fn named(route: &Route) -> Result<VolumeName, ApiError> {
@@ -52,10 +52,10 @@ pub(super) async fn answer(
             return json::<op::RemoveVolume>(&RemovedVolume { name: name.clone(), removed: true });
         }
         Operation::ListSnapshots => {
-            let snapshots = service.snapshots(name).await.map_err(refusal)?;
-            return json::<op::ListSnapshots>(&Snapshots {
-                snapshots: snapshots.into_iter().map(snapshot_row).collect(),
-            });
+            let (n, after) = page_or_all(&call.query)?;
+            let found = service.snapshot_page(name, after, n).await.map_err(refusal)?;
+            let snapshots = found.items.into_iter().map(snapshot_row).collect();
+            return json::<op::ListSnapshots>(&Snapshots { snapshots, next: found.next });
         }
         Operation::TakeSnapshot => {
             let tag = read::<op::TakeSnapshot>(call).await?.tag.map_or_else(|| tag_of_now(call), Ok)?;

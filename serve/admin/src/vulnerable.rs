@@ -3,7 +3,8 @@
 //! There is no index: a page reads the results of one image after the other, by repository and digest, until it is full
 //! or its time is over. Its `next` is the last repository, with `@` and the last finished digest if that repository is
 //! not finished. If the page ends within an image, `/MARK/PLACE` follows: the next page begins at that place in the
-//! image with that mark. An image whose scans or number of tags have changed has another mark, and begins again.
+//! image with that mark. An image whose scans or number of tags have changed has another mark, and begins again. The
+//! pages of one repository share one reading of its tags.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, RepositoryName, Tag};
 use dockless_registry::access::Action;
-use dockless_registry::scans::{Severity, Vulnerability};
+use dockless_registry::scans::{ImageTags, Severity, Vulnerability};
 use dockless_registry::{Error, SearchTerms, signature_subject};
 use dockless_rest::scans::{Finding, Vulnerable};
 use dockless_runtime::BoxFuture;
@@ -76,17 +77,20 @@ pub fn find<'a>(call: &'a Call<'a>, after: Option<&'a str>) -> BoxFuture<'a, Res
             .await?
             .with_gap();
         search.page.gaps.extend(completeness.err().map(|error| error.to_string()));
-        if let Some((name, rest)) = after.and_then(|after| after.split_once('@')) {
+        if let Some(cursor) = after
+            && let Some((name, rest)) = cursor.split_once('@')
+        {
             let mut parts = rest.split('/');
             let digest = parts.next().unwrap_or_default();
             search.resumed = parts.next().zip(parts.next().and_then(|count| count.parse().ok()));
-            search.repository(&crate::repository(name)?, digest).await;
+            let kept = call.registry.scans().searches.take(&*call.runtime.clock, &search.key(cursor));
+            search.repository(&crate::repository(name)?, digest, kept).await;
         }
         for name in &found.items {
             if search.page.next.is_some() {
                 break;
             }
-            search.repository(name, "").await;
+            search.repository(name, "", None).await;
         }
         Ok(Vulnerable { next: search.page.next.clone().or(found.next), ..search.page })
     })
@@ -103,30 +107,45 @@ impl Search<'_> {
             || self.call.runtime.clock.monotonic() >= self.until
     }
 
-    /// Searches the images whose digests come after `last`.
-    async fn repository(&mut self, name: &RepositoryName, last: &str) {
+    fn key(&self, cursor: &str) -> String {
+        format!("{cursor} {}", self.sought)
+    }
+
+    /// Ends the page within a repository.
+    fn end_at(&mut self, cursor: String, images: &ImageTags) {
+        let tags = images.iter().map(|(_, tags)| tags.len()).sum();
+        let Call { registry, runtime, .. } = self.call;
+        registry.scans().searches.keep(&*runtime.clock, self.key(&cursor), images.clone(), tags);
+        self.page.next = Some(cursor);
+    }
+
+    /// Searches the images whose digests come after `last`. `kept` has them if the previous page has read them.
+    async fn repository(&mut self, name: &RepositoryName, last: &str, kept: Option<ImageTags>) {
         let registry = self.call.registry;
         let is_cache = registry.is_mirrored(name) && !registry.scans().has_scans(name);
         if is_cache || dockless_registry::is_bucket(name) || !self.call.caller.may(name, Action::Pull) {
             return;
         }
-        let images = self.tagged_images(name).await.unwrap_or_else(|error| {
-            self.page.gaps.push(format!("{name}: {error}"));
-            BTreeMap::new()
-        });
+        let images = match kept {
+            Some(images) => images,
+            None => self.tagged_images(name).await.unwrap_or_else(|error| {
+                self.page.gaps.push(format!("{name}: {error}"));
+                ImageTags::default()
+            }),
+        };
         let mut finished = last;
-        for (digest, tags) in images.iter().filter(|(digest, _)| digest.as_str() > last) {
+        for (digest, tags) in &images[images.partition_point(|(digest, _)| digest.as_str() <= last)..] {
             match Box::pin(self.image(name, digest, tags)).await {
                 Ok(None) => {}
                 Ok(Some(place)) => {
-                    self.page.next = Some(format!("{name}@{finished}/{place}"));
+                    self.end_at(format!("{name}@{finished}/{place}"), &images);
                     return;
                 }
                 Err(error) => self.page.gaps.push(format!("{name}:{}: {error}", tags[0])),
             }
             finished = digest.as_str();
             if self.is_page_full() {
-                self.page.next = Some(format!("{name}@{digest}"));
+                self.end_at(format!("{name}@{digest}"), &images);
                 return;
             }
         }
@@ -135,7 +154,7 @@ impl Search<'_> {
         }
     }
 
-    async fn tagged_images(&mut self, name: &RepositoryName) -> Result<BTreeMap<Digest, Vec<Tag>>, Error> {
+    async fn tagged_images(&mut self, name: &RepositoryName) -> Result<ImageTags, Error> {
         // This fetches the tags that other members have.
         let (_, completeness) = self.call.registry.contents().repository(name).await?.with_gap();
         self.page.gaps.extend(completeness.err().map(|error| format!("{name}: {error}")));
@@ -145,7 +164,7 @@ impl Search<'_> {
             let mut last = None::<Tag>;
             loop {
                 let tags = view.tags(&name, last.as_ref().map(Tag::as_str), TAGS_AT_ONCE)?;
-                let Some((tag, _)) = tags.last() else { return Ok(images) };
+                let Some((tag, _)) = tags.last() else { return Ok(ImageTags::from_iter(images)) };
                 last = Some(tag.clone());
                 for (tag, digest) in tags.into_iter().filter(|(tag, _)| signature_subject(tag).is_none()) {
                     images.entry(digest).or_default().push(tag);
@@ -185,6 +204,13 @@ impl Search<'_> {
         let parts = tags.len().div_ceil(FINDING_TAGS_MAX);
         let mut entries_before = 0;
         for (number, (row, result)) in lists.iter().enumerate() {
+            // Earlier pages have finished this list, so it is not parsed again.
+            let length: u64 = result.vulnerabilities.iter().flatten().map(|(_, count)| count).sum();
+            let length = usize::try_from(length).unwrap_or(usize::MAX);
+            if start > 0 && (start / parts).saturating_sub(entries_before) >= length {
+                entries_before += length;
+                continue;
+            }
             let list = scans.vulnerabilities(repository, result).await?;
             // Two scanners report the same finding.
             let mut earlier = Vec::new();

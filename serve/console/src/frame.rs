@@ -187,6 +187,21 @@ pub(super) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
     target
 }
 
+/// The users or organisations on one page.
+pub(super) const ACCOUNTS_MAX: usize = 1_000;
+
+/// Cuts a list of accounts to one page. Returns the link to the next page, if the list was longer.
+pub(super) fn cut_accounts<T>(path: &str, accounts: &mut Vec<(String, T)>) -> Markup {
+    let has_more = accounts.len() > ACCOUNTS_MAX;
+    accounts.truncate(ACCOUNTS_MAX);
+    html! {
+        @if has_more {
+            @let last = &accounts[ACCOUNTS_MAX - 1].0;
+            p class="more" { a class="button" rel="next" href=(with_query(path, &[("after", last)])) { "More" } }
+        }
+    }
+}
+
 /// The first digits of a digest, enough to tell images apart.
 pub(super) fn short(digest: &Digest) -> &str {
     &digest.hex()[..12]

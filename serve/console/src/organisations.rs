@@ -17,7 +17,7 @@ use super::account::{
     tokens_of, unknown_form,
 };
 use super::form::{self, Done, Fields, InputKind};
-use super::frame::{page, with_query};
+use super::frame::{ACCOUNTS_MAX, cut_accounts, page, with_query};
 use super::question::Question;
 use super::rules::Scope;
 use super::{Visit, html as respond};
@@ -33,7 +33,10 @@ const GRANT_FIELDS: [(Permission, &str, &str); 3] = [
 
 pub(super) async fn list(visit: &Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
     visit.user()?;
-    let organisations = visit.accounts()?.organisations(&visit.call.caller).await?;
+    let after = visit.call.query.get("after").unwrap_or_default();
+    let mut organisations =
+        visit.accounts()?.organisations_after(&visit.call.caller, after, ACCOUNTS_MAX + 1).await?;
+    let more = cut_accounts(PATH, &mut organisations);
     let content = html! {
         h1 { "Organisations" }
         @if organisations.is_empty() { p { "You are a member of none." } }
@@ -48,6 +51,7 @@ pub(super) async fn list(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                 }
             }
         }
+        (more)
         @if visit.call.caller.is_administrator() {
             h2 { "New organisation" }
             form method="post" action=(PATH) class="stack" {

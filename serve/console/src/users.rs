@@ -10,7 +10,7 @@ use maud::{Markup, html};
 
 use super::account::unknown_form;
 use super::form::{Done, Fields, InputKind};
-use super::frame::{last_use, page};
+use super::frame::{ACCOUNTS_MAX, cut_accounts, last_use, page};
 use super::question::Question;
 use super::{Visit, html as respond, see_other};
 
@@ -22,7 +22,9 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     if let Some(question) = question(visit) {
         return Ok(question);
     }
-    let users = accounts.users(&visit.call.caller).await?;
+    let after = visit.call.query.get("after").unwrap_or_default();
+    let mut users = accounts.users_after(&visit.call.caller, after, ACCOUNTS_MAX + 1).await?;
+    let more = cut_accounts(PATH, &mut users);
     // The caller is an administrator, so nobody else can be the last one.
     let own = visit.user()?;
     let is_last = accounts.is_last_administrator(own).await;
@@ -40,6 +42,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
                 tbody { @for (name, user) in &users { (row(accounts, name, user, &last_use(visit, times.users.get(name)), is_last && name == own)) } }
             }
         }
+        (more)
         h2 { "New user" }
         form method="post" action=(PATH) class="stack" {
             input type="hidden" name="do" value="add";

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_fuse::Daemon;
 use dockless_oci::{Reference, Tag};
-use dockless_registry::{Caller, Registry, RequestContext};
+use dockless_registry::{Caller, KeptLists, Page, Registry, RequestContext};
 use dockless_rest::volumes::{Status, User};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{BoxFuture, MetricRegistry, Runtime, Worker, async_trait, timeout};
@@ -71,6 +71,7 @@ pub struct VolumeService {
     default_size: u64,
     /// The volumes that are mounted or being changed on this host.
     locals: Mutex<BTreeMap<VolumeName, Arc<Local>>>,
+    snapshot_lists: KeptLists<Arc<[Snapshot]>>,
 }
 
 impl VolumeService {
@@ -93,6 +94,7 @@ impl VolumeService {
                 directory,
                 default_size,
                 locals: Mutex::default(),
+                snapshot_lists: KeptLists::default(),
             });
             service.host.volumes.serve_calls(Arc::new(Calls(Arc::downgrade(&service))));
             service.resume().await?;
@@ -353,6 +355,39 @@ impl VolumeService {
     /// The snapshots of a volume, oldest first. The volume need not exist.
     pub async fn snapshots(&self, name: &VolumeName) -> Result<Vec<Snapshot>, Error> {
         self.host.volumes.snapshots(name).await
+    }
+
+    /// At most `limit` of [`VolumeService::snapshots`]. `after` is the `next` of the previous page: `MILLISECONDS:TAG`.
+    pub async fn snapshot_page(
+        &self,
+        name: &VolumeName,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Page<Snapshot>, Error> {
+        let clock = &*self.host.runtime.clock;
+        let key = |cursor: &str| format!("{name} {cursor}");
+        let all = match after.and_then(|after| self.snapshot_lists.take(clock, &key(after))) {
+            Some(all) => all,
+            None => self.snapshots(name).await?.into(),
+        };
+        let mut rest = &all[..];
+        if let Some(after) = after {
+            let last = after.split_once(':').and_then(|(ms, tag)| Some((ms.parse::<u64>().ok()?, tag)));
+            let Some(last) = last else {
+                return Err(Error::Invalid("`after` must be the `next` of the previous page".to_owned()));
+            };
+            rest = &all[all.partition_point(|one| (one.created_ms, one.name.reference.as_str()) <= last)..];
+        }
+        let items = Vec::from_iter(rest.iter().take(limit).cloned());
+        let mut next = None;
+        if rest.len() > limit
+            && let Some(last) = items.last()
+        {
+            let cursor = format!("{}:{}", last.created_ms, last.name.reference.as_str());
+            self.snapshot_lists.keep(clock, key(&cursor), all.clone(), all.len());
+            next = Some(cursor);
+        }
+        Ok(Page { items, next })
     }
 
     /// Removes the tag of a snapshot, and with its last tag the snapshot.

@@ -13,6 +13,7 @@ use dockless_rest::operations as op;
 use super::token::GrantArg;
 use crate::NodeArgs;
 use crate::admin_client::addresses;
+use crate::admin_client::pages::{PAGE_ITEMS, Pages};
 use crate::terminal;
 use crate::terminal::output::{self, Table};
 
@@ -148,9 +149,14 @@ impl Org {
 
 /// An organisation, if it exists and the caller may see it.
 async fn find(node: &NodeArgs, name: &str) -> Result<Option<Organisation>, Failure> {
-    let all = node.connect().await?.ask_optional(op::ListOrganisations::at()).await?;
-    let mut rows = all.into_iter().flat_map(|all| all.organisations);
-    Ok(rows.find(|row| row.name == name).map(|row| row.organisation))
+    let mut client = node.connect().await?;
+    let mut pages = Pages::of(op::ListOrganisations::at().with("n", PAGE_ITEMS));
+    while let Some(page) = pages.next_optional(&mut client).await? {
+        if let Some(row) = page.organisations.into_iter().find(|row| row.name == name) {
+            return Ok(Some(row.organisation));
+        }
+    }
+    Ok(None)
 }
 
 fn add_rows(table: &mut Table, answer: &Organisations) {

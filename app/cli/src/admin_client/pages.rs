@@ -4,9 +4,11 @@ use dockless_config::failure::Failure;
 use dockless_rest::accounts::{Organisations, PublicRepositories, Tokens, Users};
 use dockless_rest::bin::BinPage;
 use dockless_rest::declaration::NoBody;
+use dockless_rest::nodes::SwarmRepositories;
 use dockless_rest::operations::{Request, Typed};
 use dockless_rest::repositories::{Repositories, Tags};
 use dockless_rest::scans::Vulnerable;
+use dockless_rest::volumes::Snapshots;
 
 use super::{AdminClient, Decoded, Received};
 
@@ -29,7 +31,18 @@ macro_rules! paged {
     )*};
 }
 
-paged!(BinPage, Organisations, PublicRepositories, Repositories, Tags, Tokens, Users, Vulnerable);
+paged!(
+    BinPage,
+    Organisations,
+    PublicRepositories,
+    Repositories,
+    Snapshots,
+    SwarmRepositories,
+    Tags,
+    Tokens,
+    Users,
+    Vulnerable
+);
 
 impl<T: Paged> Paged for Received<T> {
     fn next(&self) -> Option<&str> {
@@ -54,6 +67,22 @@ impl<O: Typed<Body = NoBody>> Pages<O> {
         O::Answer: Paged,
     {
         self.next_as(client).await
+    }
+
+    /// Like [`Pages::next`], for a list that is left out if the node has none, or if this user may not see it.
+    pub(crate) async fn next_optional(
+        &mut self,
+        client: &mut AdminClient,
+    ) -> Result<Option<O::Answer>, Failure>
+    where
+        O::Answer: Paged,
+    {
+        if self.after.as_deref() != Some("") {
+            return self.next(client).await;
+        }
+        let page = client.ask_optional(self.request.with("after", "")).await?;
+        self.after = page.as_ref().and_then(Paged::next).map(str::to_owned);
+        Ok(page)
     }
 
     /// Like [`Pages::next`], also for a page as it was [`Received`].

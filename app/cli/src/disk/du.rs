@@ -11,8 +11,9 @@ use serde::Serialize;
 
 use super::gc;
 use crate::NodeArgs;
+use crate::admin_client::pages::{PAGE_ITEMS, Pages};
 use crate::admin_client::{jobs, missing};
-use crate::terminal::output::{self, Table};
+use crate::terminal::output::{self, JsonList, Table};
 
 /// `dockless du [REPOSITORY]`.
 #[derive(Args)]
@@ -28,12 +29,11 @@ pub(crate) struct Du {
     node: NodeArgs,
 }
 
-/// The output with `--json`, if no repository is given.
+/// What follows the repositories in the output with `--json`.
 #[derive(Serialize)]
 struct Output<'a> {
     total: Option<&'a Totals>,
     unused: &'a Unused,
-    repositories: &'a [RepositoryRow],
     disk: Option<&'a DataUsage>,
 }
 
@@ -52,7 +52,22 @@ impl Du {
         client.note_cache_only();
         // On another machine, only administrators may see the whole node.
         let totals = client.totals().await?;
-        let mut repositories = client.repositories_of_node().await?;
+        let request = op::ListRepositories::at().with("scope", "node").with("sort", "size");
+        let mut pages = Pages::of(request.with("n", PAGE_ITEMS));
+        let mut json = JsonList::new("repositories");
+        let mut table = Table::new(&[">SIZE", ">BLOBS", "REPOSITORY"]);
+        while let Some(page) = pages.next(&mut client).await? {
+            // As in `ls`, a name needs a manifest to be listed.
+            let rows = page.repositories.into_iter().filter(|row| row.manifests > 0);
+            if self.node.json {
+                json.extend(rows)?;
+                continue;
+            }
+            for RepositoryRow { name, bytes, blobs, .. } in rows {
+                table.row(vec![output::size(bytes), blobs.to_string(), name.to_string()]);
+            }
+            table.print_if_long()?;
+        }
         client.wait_for_jobs();
         let unused: Unused = match totals {
             None => Unused::default(),
@@ -60,18 +75,14 @@ impl Du {
         };
         let disk: Option<DataUsage> =
             jobs::follow(&self.node, USAGE_JOB, client.ask_optional(op::ShowDisk::at())).await?;
-        repositories.retain(|repository| repository.held);
-        repositories.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.name.cmp(&b.name)));
         if self.node.json {
-            return output::json(&Output {
-                total: totals.as_ref(),
-                unused: &unused,
-                repositories: &repositories,
-                disk: disk.as_ref(),
-            });
+            return json.finish(&Output { total: totals.as_ref(), unused: &unused, disk: disk.as_ref() });
+        }
+        if let Some(Totals { bytes, blobs, .. }) = totals {
+            table.row(vec![output::size(bytes), blobs.to_string(), "(total, each once)".to_owned()]);
         }
         let files = disk.as_ref().map(files).unwrap_or_default();
-        output::text(&format!("{}{}{files}", all(&repositories, totals.as_ref()), gc::outlook(&unused)))
+        output::text(&format!("{}{}{files}", table.render(), gc::outlook(&unused)))
     }
 }
 
@@ -84,18 +95,6 @@ fn one(usage: &RepositoryRow) -> String {
         output::count(usage.manifests, "manifest"),
         output::count(usage.tags, "tag"),
     )
-}
-
-/// The text for all repositories.
-fn all(repositories: &[RepositoryRow], totals: Option<&Totals>) -> String {
-    let mut table = Table::new(&[">SIZE", ">BLOBS", "REPOSITORY"]);
-    for RepositoryRow { name, bytes, blobs, .. } in repositories {
-        table.row(vec![output::size(*bytes), blobs.to_string(), name.to_string()]);
-    }
-    if let Some(Totals { bytes, blobs, .. }) = totals {
-        table.row(vec![output::size(*bytes), blobs.to_string(), "(total, each once)".to_owned()]);
-    }
-    table.render()
 }
 
 /// The text for the data directory.

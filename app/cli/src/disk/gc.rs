@@ -1,19 +1,18 @@
 //! `dockless gc`: removes content that nothing uses any more.
 
+mod plan;
+
 use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_oci::target::Target;
 use dockless_registry::gc::{COLLECTION_JOB, USAGE_JOB};
 use dockless_rest::operations as op;
-use dockless_rest::storage::{Collect, Collected, Deleted, Freed, Plan, PlannedManifest, Unused};
+use dockless_rest::storage::{Collect, Collected, Deleted, Freed, Unused};
 use serde::Serialize;
 
 use crate::NodeArgs;
-use crate::admin_client::{AdminClient, jobs, missing};
-use crate::terminal::output::{self, Table};
-
-/// The number of manifests in a page.
-const PAGE_ITEMS: usize = 1_000;
+use crate::admin_client::{AdminClient, jobs};
+use crate::terminal::output;
 
 /// The maximum number of dates that are listed separately.
 const DATES_MAX: usize = 3;
@@ -61,7 +60,7 @@ impl Gc {
             client.note_cache_only();
         }
         if self.dry_run {
-            return self.show_plan(&mut client).await;
+            return plan::show(&self.node, &mut client, &self.repositories).await;
         }
         client.wait_for_jobs();
         let mut all = Deleted::default();
@@ -108,70 +107,6 @@ pub(super) fn show_freed(all: &Deleted) -> Result<(), Failure> {
     let manifests = output::count(all.manifests, "manifest");
     let files = output::count(all.files, "blob");
     output::line(&format!("freed {}: {manifests}, {files}", output::size(all.bytes)))
-}
-
-/// The output with `--dry-run --json`.
-#[derive(Default, Serialize)]
-struct PlanOutput {
-    manifests: Vec<PlannedManifest>,
-}
-
-impl Gc {
-    async fn show_plan(&self, client: &mut AdminClient) -> Result<(), Failure> {
-        let mut repositories = Vec::new();
-        for target in &self.repositories {
-            repositories.push(target.whole()?.to_string());
-        }
-        if repositories.is_empty() {
-            let all = client.repositories_of_node().await?;
-            repositories.extend(all.iter().filter(|one| one.held).map(|one| one.name.to_string()));
-        }
-        let mut plan = PlanOutput::default();
-        client.wait_for_jobs();
-        for repository in repositories {
-            let mut after = String::new();
-            loop {
-                let request = op::PlanCollection::at().with("repository", &repository).with("n", PAGE_ITEMS);
-                let page =
-                    jobs::follow(&self.node, USAGE_JOB, client.ask(request.with("after", &after))).await;
-                let page: Plan = page.map_err(missing::about(&repository))?;
-                let whole = page.manifests.len() < PAGE_ITEMS;
-                plan.manifests.extend(page.manifests);
-                match plan.manifests.last() {
-                    Some(last) if !whole => after = last.digest.to_string(),
-                    _ => break,
-                }
-            }
-        }
-        if self.node.json {
-            return output::json(&plan);
-        }
-        output::text(&plan_text(plan.manifests))
-    }
-}
-
-/// What goes, the earliest first, and then what stays.
-fn plan_text(mut manifests: Vec<PlannedManifest>) -> String {
-    let mut table = Table::new(&["GOES", "WHY", "MANIFEST"]);
-    for PlannedManifest { repository, expired_tags, .. } in &manifests {
-        for tag in expired_tags {
-            let why = "retention deletes this tag".to_owned();
-            table.row(vec!["at the next run".to_owned(), why, format!("{repository}:{tag}")]);
-        }
-    }
-    let tags: usize = manifests.iter().map(|one| one.expired_tags.len()).sum();
-    let going = manifests.iter().filter(|one| one.goes_at_ms.is_some()).count();
-    output::note(&format!(
-        "{} and {} will be deleted",
-        output::count(tags as u64, "tag"),
-        output::count(going as u64, "manifest")
-    ));
-    manifests.sort_by_key(|one| one.goes_at_ms.unwrap_or(u64::MAX));
-    for PlannedManifest { repository, digest, goes_at_ms, reason, .. } in manifests {
-        let goes = goes_at_ms.map_or_else(|| "stays".to_owned(), output::date);
-        table.row(vec![goes, reason, format!("{repository}@{digest}")]);
-    }
-    table.render()
 }
 
 /// A line about the bytes that will be freed, and when; empty if there are none.

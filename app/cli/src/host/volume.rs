@@ -11,14 +11,15 @@ use dockless_rest::nodes::SwarmStatus;
 use dockless_rest::operations as op;
 use dockless_rest::operations::{Request, Typed};
 use dockless_rest::volumes::{
-    NewSize, NewSnapshot, NewVolume, Restore, SnapshotRow, Snapshots, Status, Unmount, User, VolumeList,
+    NewSize, NewSnapshot, NewVolume, Restore, SnapshotRow, Status, Unmount, User, VolumeList,
 };
 use dockless_volumes::{AccessClass, Scope, VolumeName, parse_size};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::NodeArgs;
-use crate::terminal::output::{self, Table};
+use crate::admin_client::pages::{PAGE_ITEMS, Pages};
+use crate::terminal::output::{self, JsonList, Table};
 
 /// `dockless volume`.
 #[derive(Args)]
@@ -289,9 +290,13 @@ impl Named {
     async fn inspect(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
         let status: Status = client.ask(op::ShowVolume::at(&self.name)).await?;
-        let Snapshots { snapshots } = client.ask(op::ListSnapshots::at(&self.name)).await?;
+        let mut pages = Pages::of(op::ListSnapshots::at(&self.name).with("n", PAGE_ITEMS));
         if self.node.json {
-            return output::json(&Inspected { status, snapshots });
+            let mut json = JsonList::new("snapshots");
+            while let Some(page) = pages.next(&mut client).await? {
+                json.extend(page.snapshots)?;
+            }
+            return json.finish(&status);
         }
         let volume = &status.volume;
         let hosts =
@@ -307,21 +312,15 @@ impl Named {
         facts.extend(mounts(&status).into_iter().map(|mount| ("mount", mount)));
         facts.extend(status.problem.clone().map(|problem| ("problem", problem)));
         facts.extend(missing(&status).map(|missing| ("missing", missing)));
-        for SnapshotRow { name, used, created_ms, .. } in snapshots {
-            facts.push(("snapshot", format!("{name}, {}, {}", output::size(used), output::date(created_ms))));
+        let print = |name: &str, value: &str| output::line(&format!("{name:<9} {}", output::visible(value)));
+        facts.iter().try_for_each(|(name, value)| print(name, value))?;
+        while let Some(page) = pages.next(&mut client).await? {
+            for SnapshotRow { name, used, created_ms, .. } in page.snapshots {
+                print("snapshot", &format!("{name}, {}, {}", output::size(used), output::date(created_ms)))?;
+            }
         }
-        facts
-            .iter()
-            .try_for_each(|(name, value)| output::line(&format!("{name:<9} {}", output::visible(value))))
+        Ok(())
     }
-}
-
-/// The output of `inspect --json`.
-#[derive(Serialize)]
-struct Inspected {
-    #[serde(flatten)]
-    status: Status,
-    snapshots: Vec<SnapshotRow>,
 }
 
 async fn list(node: &NodeArgs) -> Result<(), Failure> {

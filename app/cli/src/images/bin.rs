@@ -273,8 +273,9 @@ impl Purge {
             Exit::NotFound => failure.hint("only deleted images are purged: run `dockless rm` first"),
             _ => failure,
         })?;
+        let kept = BTreeSet::from_iter(&purged.kept);
         let (staying, gone): (Vec<_>, Vec<_>) =
-            purged.purged.iter().partition(|image| purged.kept.contains(&image.digest));
+            purged.purged.iter().partition(|image| kept.contains(&image.digest));
         if self.node.json {
             output::json(&purged)?;
         } else {

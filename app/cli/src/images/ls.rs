@@ -52,7 +52,8 @@ impl Ls {
         let mut pages = pages_in(if is_remote { "registry" } else { "node" });
         let mut json = JsonList::new("repositories");
         let mut table = Table::new(&["REPOSITORY", ">TAGS", ">MANIFESTS", ">BLOBS", ">SIZE"]);
-        let (mut names, mut of_engines) = (Vec::new(), HashSet::new());
+        let mut names = SwarmNames::new(self.node.json);
+        let mut of_engines = HashSet::new();
         let (mut total, mut listed) = (0, 0);
         while let Some(Repositories { mut repositories, .. }) = pages.next(&mut client).await? {
             total += repositories.len();
@@ -62,7 +63,8 @@ impl Ls {
                 of_engines.extend(repositories.iter().filter(|row| !row.held).map(|row| row.name.clone()));
             }
             if self.swarm {
-                names.extend(repositories.into_iter().map(|row| row.name));
+                let page = Vec::from_iter(repositories.into_iter().map(|row| row.name));
+                names.print(&page, page.clone())?;
             } else if self.node.json {
                 json.extend(repositories)?;
             } else {
@@ -88,7 +90,7 @@ impl Ls {
         }
         more.iter().for_each(|note| output::note(note));
         if self.swarm {
-            return self.print_names(&SwarmRepositories { elsewhere: names.clone(), repositories: names });
+            return names.finish();
         }
         if self.node.json {
             return json.finish(&Repositories { repositories: Vec::new(), next: None });
@@ -111,21 +113,50 @@ impl Ls {
 
 impl Ls {
     async fn of_swarm(&self, client: &mut AdminClient, prefix: &str) -> Result<(), Failure> {
-        let mut answer: SwarmRepositories = client.ask(op::ListSwarmRepositories::at()).await?;
-        answer.repositories.retain(|name| name.as_str().starts_with(prefix));
-        self.print_names(&answer)
+        let mut pages = Pages::of(op::ListSwarmRepositories::at().with("n", PAGE_ITEMS));
+        let mut names = SwarmNames::new(self.node.json);
+        while let Some(SwarmRepositories { mut repositories, elsewhere, .. }) = pages.next(client).await? {
+            repositories.retain(|name| name.as_str().starts_with(prefix));
+            names.print(&repositories, elsewhere)?;
+        }
+        names.finish()
+    }
+}
+
+/// The output with `--swarm`.
+struct SwarmNames {
+    json: Option<JsonList>,
+    /// The second list of the JSON, which can be printed only after the first.
+    elsewhere: Vec<RepositoryName>,
+    is_empty: bool,
+}
+
+impl SwarmNames {
+    fn new(is_json: bool) -> Self {
+        Self { json: is_json.then(|| JsonList::new("repositories")), elsewhere: Vec::new(), is_empty: true }
     }
 
-    fn print_names(&self, answer: &SwarmRepositories) -> Result<(), Failure> {
-        if self.node.json {
-            return output::json(answer);
+    fn print(&mut self, names: &[RepositoryName], elsewhere: Vec<RepositoryName>) -> Result<(), Failure> {
+        self.is_empty &= names.is_empty();
+        let Some(json) = &mut self.json else {
+            return output::text(&String::from_iter(names.iter().flat_map(|name| [name.as_str(), "\n"])));
+        };
+        self.elsewhere.extend(elsewhere);
+        json.extend(names)
+    }
+
+    fn finish(self) -> Result<(), Failure> {
+        if let Some(json) = self.json {
+            return json.finish(&SwarmRepositories {
+                repositories: Vec::new(),
+                elsewhere: self.elsewhere,
+                next: None,
+            });
         }
-        let text: String = answer.repositories.iter().map(|name| format!("{name}\n")).collect();
-        if text.is_empty() {
+        if self.is_empty {
             output::note("no member that answers shares such a repository");
-            return Ok(());
         }
-        output::text(&text)
+        Ok(())
     }
 }
 

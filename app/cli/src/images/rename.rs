@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::interruption::Interruptions;
 use crate::NodeArgs;
+use crate::admin_client::pages::{PAGE_ITEMS, Pages};
 use crate::admin_client::{AdminClient, missing};
 use crate::terminal::output;
 
@@ -60,7 +61,7 @@ impl Rename {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let (from, to) = (self.repository.whole()?, self.to.whole()?);
         let mut client = self.node.connect().await?;
-        let rules = rules_and_grants(&mut client).await?;
+        let rules = rules_and_grants(&mut client, [from, to]).await?;
         let Renamed { tags, in_bin } = match self.rename(&mut client, from, &NewName { to: to.clone() }).await
         {
             Ok(renamed) => renamed,
@@ -134,33 +135,48 @@ impl Rename {
     }
 }
 
-/// Those that this user may see.
-async fn rules_and_grants(client: &mut AdminClient) -> Result<Vec<Coverage>, Failure> {
+/// The rules that this user may see, and such grants for one of the `names`.
+async fn rules_and_grants(
+    client: &mut AdminClient,
+    names: [&RepositoryName; 2],
+) -> Result<Vec<Coverage>, Failure> {
     let mut found = Vec::new();
     if let Some(settings) = client.ask_optional(op::ShowSettings::at()).await? {
         find_rules("", &settings.settings, &mut found);
         find_rules("", &toml::from_str(&settings.file).unwrap_or_default(), &mut found);
     }
-    let mut add = |owner: String, pattern| found.push(Coverage { owner, patterns: vec![pattern] });
-    let organisations = client.ask_optional(op::ListOrganisations::at()).await?;
-    for row in organisations.into_iter().flat_map(|all| all.organisations) {
-        for (team, grants) in row.organisation.teams.into_iter().map(|(name, team)| (name, team.grants)) {
-            for grant in grants {
-                add(format!("the grant of the team {team} of {}", row.name), grant.repositories);
+    let mut add = |owner: String, pattern| {
+        let grant = Coverage { owner, patterns: vec![pattern] };
+        if names.iter().any(|name| grant.covers(name)) {
+            found.push(grant);
+        }
+    };
+    let mut pages = Pages::of(op::ListOrganisations::at().with("n", PAGE_ITEMS));
+    while let Some(page) = pages.next_optional(client).await? {
+        for row in page.organisations {
+            for (name, team) in row.organisation.teams {
+                for grant in team.grants {
+                    add(format!("the grant of the team {name} of {}", row.name), grant.repositories);
+                }
             }
         }
     }
-    for token in client.ask_optional(op::ListTokens::at()).await?.into_iter().flat_map(|all| all.tokens) {
-        let owner = if token.robot {
-            format!("the grant of the robot {}", token.user)
-        } else {
-            format!("the grant of the token {} of {}", token.name, token.owner)
-        };
-        token.grants.into_iter().for_each(|grant| add(owner.clone(), grant.repositories));
+    let mut pages = Pages::of(op::ListTokens::at().with("n", PAGE_ITEMS));
+    while let Some(page) = pages.next_optional(client).await? {
+        for token in page.tokens {
+            let owner = if token.robot {
+                format!("the grant of the robot {}", token.user)
+            } else {
+                format!("the grant of the token {} of {}", token.name, token.owner)
+            };
+            token.grants.into_iter().for_each(|grant| add(owner.clone(), grant.repositories));
+        }
     }
-    let public = client.ask_optional(op::ListPublic::at()).await?;
-    for pattern in public.into_iter().flat_map(|all| all.repositories) {
-        Pattern::parse(&pattern).into_iter().for_each(|pattern| add("public access".to_owned(), pattern));
+    let mut pages = Pages::of(op::ListPublic::at().with("n", PAGE_ITEMS));
+    while let Some(page) = pages.next_optional(client).await? {
+        for pattern in page.repositories.iter().filter_map(|pattern| Pattern::parse(pattern).ok()) {
+            add("public access".to_owned(), pattern);
+        }
     }
     Ok(found)
 }

@@ -14,7 +14,7 @@ use dockless_runtime::Runtime;
 
 use crate::NodeArgs;
 use crate::admin_client::{AdminClient, missing};
-use crate::terminal::output::{self, Table};
+use crate::terminal::output::{self, JsonList, Table};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
@@ -56,17 +56,20 @@ impl Scan {
     /// Prints the scans.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let answer = match self.fetch(&mut client).await {
+        let answer = match self.first_page(&mut client).await {
             Ok(answer) => answer,
             Err(failure) => return Err(missing::explain(&mut client, &self.image, failure).await),
         };
-        if self.node.json {
-            output::json(&answer)?;
-        } else if answer.summary.state.is_some() {
-            output::text(&shown(&answer))?;
+        if !self.node.json && answer.summary.state.is_some() {
+            output::text(&heading(&answer))?;
         }
-        let is_refused =
-            answer.report.iter().flat_map(|report| &report.vulnerabilities).any(|row| row.refused);
+        if self.node.json && answer.report.is_none() {
+            output::json(&answer)?;
+        }
+        let is_refused = match &answer.report {
+            Some(report) => self.print_report(&mut client, &answer, report).await?,
+            None => false,
+        };
         match answer.summary.state {
             Some(ScanState::Passed) if is_refused => {
                 Err(Failure::failed("the image has vulnerabilities that the trust policy does not accept"))
@@ -84,8 +87,55 @@ impl Scan {
         }
     }
 
-    /// The scans with all pages of the report.
-    async fn fetch(&self, client: &mut AdminClient) -> Result<Scans, Failure> {
+    /// Prints all pages of a report. Returns whether the trust policy refuses one of its vulnerabilities.
+    async fn print_report(
+        &self,
+        client: &mut AdminClient,
+        answer: &Scans,
+        first: &Report,
+    ) -> Result<bool, Failure> {
+        let request = op::ShowScans::at(&answer.repository, &answer.digest)
+            .with("scan", &first.scan.name)
+            .with("image", &first.scan.digest)
+            .with("severity", self.severity.as_deref().unwrap_or_default());
+        let list_of = |report: &Report| report.scan.result.as_ref().and_then(|result| result.table.clone());
+        let mut json = JsonList::at(&["report", "vulnerabilities"]);
+        let mut table = Table::new(&["SEVERITY", "ID", "PACKAGE", "INSTALLED", "FIXED IN", "POLICY"]);
+        if !self.node.json && !first.vulnerabilities.is_empty() {
+            output::line("")?;
+        }
+        let mut is_refused = false;
+        let mut page = first.clone();
+        loop {
+            is_refused |= page.vulnerabilities.iter().any(|row| row.refused);
+            if self.node.json {
+                json.extend(&page.vulnerabilities)?;
+            } else {
+                add_rows(&mut table, &page.vulnerabilities);
+                table.print_if_long()?;
+            }
+            let Some(after) = &page.next else { break };
+            page = match client.ask::<_, Scans>(request.with("after", after)).await?.report {
+                Some(next) if list_of(&next) == list_of(first) => next,
+                _ => {
+                    return Err(Failure::failed("the image was scanned again while its report was read")
+                        .hint("run this command again"));
+                }
+            };
+        }
+        if self.node.json {
+            json.finish(&Scans { report: Some(Report { next: None, ..first.clone() }), ..answer.clone() })?;
+            return Ok(is_refused);
+        }
+        if !first.vulnerabilities.is_empty() {
+            output::text(&table.render())?;
+        }
+        print_output(first)?;
+        Ok(is_refused)
+    }
+
+    /// The scans with the first page of the report.
+    async fn first_page(&self, client: &mut AdminClient) -> Result<Scans, Failure> {
         let (repository, reference) = (&self.image.repository, self.image.reference.as_ref());
         let named = reference.map_or("latest", Reference::as_str);
         let digest = if self.again {
@@ -106,17 +156,7 @@ impl Scan {
         }
         let given = |value: &Option<String>| value.clone().unwrap_or_default();
         let request = request.with("scan", given(&self.name)).with("image", given(&self.platform));
-        let mut answer: Scans = client.ask(request.with("severity", given(&self.severity))).await?;
-        while let Some(report) = &mut answer.report
-            && let Some(after) = report.next.take()
-        {
-            let next = request.with("severity", given(&self.severity)).with("after", after);
-            if let Some(page) = client.ask::<_, Scans>(next).await?.report {
-                report.vulnerabilities.extend(page.vulnerabilities);
-                report.next = page.next;
-            }
-        }
-        Ok(answer)
+        client.ask(request.with("severity", given(&self.severity))).await
     }
 }
 
@@ -136,7 +176,8 @@ fn or_dash(cell: Option<String>) -> String {
     cell.unwrap_or_else(|| "-".to_owned())
 }
 
-fn shown(answer: &Scans) -> String {
+/// The table of the scans, and the title of the report.
+fn heading(answer: &Scans) -> String {
     let mut scans = Table::new(&["SCAN", "PLATFORM", "STATE", "SCANNED", "VULNERABILITIES"]);
     for row in &answer.summary.scans {
         let result = row.result.as_ref();
@@ -151,30 +192,41 @@ fn shown(answer: &Scans) -> String {
         ]);
     }
     let mut text = scans.render();
-    let Some(Report { scan, vulnerabilities, output: stdout, log, .. }) = &answer.report else { return text };
-    if answer.summary.scans.len() > 1 {
+    if answer.summary.scans.len() > 1
+        && let Some(Report { scan, .. }) = &answer.report
+    {
         let title = format!("{} {}", scan.name, scan.platform.as_deref().unwrap_or_default());
         text.push_str(&format!("\nthe report of {}:\n", output::visible(title.trim_end())));
     }
-    if !vulnerabilities.is_empty() {
-        let mut table = Table::new(&["SEVERITY", "ID", "PACKAGE", "INSTALLED", "FIXED IN", "POLICY"]);
-        for VulnerabilityRow { vulnerability, refused } in vulnerabilities.iter().cloned() {
-            table.row(vec![
-                vulnerability.severity.as_str().to_owned(),
-                vulnerability.id,
-                vulnerability.package,
-                vulnerability.installed,
-                or_dash(vulnerability.fixed),
-                if refused { "refused" } else { "" }.to_owned(),
-            ]);
-        }
-        text.push_str(&format!("\n{}", table.render()));
-    }
-    let error = scan.error.as_ref();
-    let parts = [error.and_then(|error| error.problem.as_ref()), Some(stdout), error.map(|_| log)];
-    for part in parts.into_iter().flatten().filter(|part| !part.trim().is_empty()) {
-        text.push('\n');
-        text.extend(part.lines().map(|line| output::visible(&line.replace('\t', " ")) + "\n"));
-    }
     text
+}
+
+fn add_rows(table: &mut Table, rows: &[VulnerabilityRow]) {
+    for VulnerabilityRow { vulnerability, refused } in rows.iter().cloned() {
+        table.row(vec![
+            vulnerability.severity.as_str().to_owned(),
+            vulnerability.id,
+            vulnerability.package,
+            vulnerability.installed,
+            or_dash(vulnerability.fixed),
+            if refused { "refused" } else { "" }.to_owned(),
+        ]);
+    }
+}
+
+/// Quotes what the scanner has printed.
+fn print_output(report: &Report) -> Result<(), Failure> {
+    let error = report.scan.error.as_ref();
+    let parts = [
+        ("the problem", error.and_then(|error| error.problem.as_ref())),
+        ("the output of the scanner", Some(&report.output)),
+        ("the log of the scanner", error.map(|_| &report.log)),
+    ];
+    for (title, part) in parts {
+        if let Some(part) = part.filter(|part| !part.trim().is_empty()) {
+            output::line("")?;
+            output::line(&format!("{title}:\n{}", part.trim_end()))?;
+        }
+    }
+    Ok(())
 }

@@ -9,6 +9,7 @@ use dockless_api::visible::{Escaping, Form, escaped};
 use dockless_config::failure::Failure;
 use dockless_oci::Digest;
 use serde::Serialize;
+use serde_json::{Map, Value};
 
 pub(crate) use dockless_api::readable::{count, date, size};
 /// The number of spaces between two columns.
@@ -121,25 +122,40 @@ pub(crate) fn json_text(value: &impl Serialize) -> Result<String, Failure> {
 
 /// Prints a JSON object with one long list, without holding the list.
 pub(crate) struct JsonList {
-    key: &'static str,
+    /// The fields that lead to the list.
+    path: Vec<&'static str>,
     unprinted: String,
     is_empty: bool,
+}
+
+fn line_break(depth: usize) -> String {
+    format!("\n{}", "  ".repeat(depth))
 }
 
 impl JsonList {
     /// `key` is the field with the list.
     pub(crate) fn new(key: &'static str) -> Self {
-        Self { key, unprinted: format!("{{\n  \"{key}\": ["), is_empty: true }
+        Self::at(&[key])
+    }
+
+    /// For a list within nested objects.
+    pub(crate) fn at(path: &[&'static str]) -> Self {
+        let mut unprinted = String::new();
+        for (depth, key) in path.iter().enumerate() {
+            unprinted.push_str(&format!("{{{}\"{key}\": ", line_break(depth + 1)));
+        }
+        Self { path: path.to_vec(), unprinted: unprinted + "[", is_empty: true }
     }
 
     pub(crate) fn extend(&mut self, items: impl IntoIterator<Item = impl Serialize>) -> Result<(), Failure> {
+        let line_break = line_break(self.path.len() + 1);
         for item in items {
             if !self.is_empty {
                 self.unprinted.push(',');
             }
             self.is_empty = false;
             for line in json_text(&item)?.lines() {
-                self.unprinted.extend(["\n    ", line]);
+                self.unprinted.extend([line_break.as_str(), line]);
             }
             if self.unprinted.len() >= JSON_BYTES_AT_ONCE {
                 text(&std::mem::take(&mut self.unprinted))?;
@@ -155,14 +171,16 @@ impl JsonList {
 
     fn end(self, rest: &impl Serialize) -> Result<String, Failure> {
         let mut rest = serde_json::to_value(rest).map_err(|error| Failure::failed(error.to_string()))?;
-        let mut end = "\n}\n".to_owned();
-        if let Some(fields) = rest.as_object_mut() {
-            fields.remove(self.key);
-            if !fields.is_empty() {
-                end = json_text(fields)?.replacen('{', ",", 1);
-            }
+        let mut end = "\n".to_owned();
+        for (depth, key) in self.path.iter().enumerate() {
+            let mut fields = if let Value::Object(fields) = rest { fields } else { Map::new() };
+            rest = fields.remove(*key).unwrap_or_default();
+            let others =
+                if fields.is_empty() { "\n}".to_owned() } else { json_text(&fields)?.replacen('{', ",", 1) };
+            end.insert_str(0, &others.trim_end().replace('\n', &line_break(depth)));
         }
-        Ok(format!("{}{}{end}", self.unprinted, if self.is_empty { "]" } else { "\n  ]" }))
+        let before_bracket = if self.is_empty { String::new() } else { line_break(self.path.len()) };
+        Ok(format!("{}{before_bracket}]{end}", self.unprinted))
     }
 }
 
@@ -311,6 +329,14 @@ mod tests {
             list.extend(whole["a"].as_array().unwrap()).unwrap();
             assert_eq!(list.end(&whole).unwrap(), json_text(&whole).unwrap());
         }
+    }
+
+    #[test]
+    fn a_list_may_be_within_an_object() {
+        let whole = serde_json::json!({ "a": { "b": [{ "x": 1 }], "c": [2] }, "d": null });
+        let mut list = JsonList::at(&["a", "b"]);
+        list.extend(whole["a"]["b"].as_array().unwrap()).unwrap();
+        assert_eq!(list.end(&whole).unwrap(), json_text(&whole).unwrap());
     }
 
     #[test]

@@ -3,14 +3,9 @@
 //! The names come from this node's *ledger* (its metadata database). A search also asks *sources*: other places with
 //! content, such as container engines and other nodes.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-use std::ops::ControlFlow;
-
 use dockless_access::Caller;
 use dockless_fetch::SourceKind;
 use dockless_local::{Checked, Error, PAGE_ITEMS_MAX, Page};
-use dockless_meta::Usage;
 use dockless_meta::view::View;
 use dockless_oci::RepositoryName;
 use dockless_runtime::BoxFuture;
@@ -80,64 +75,6 @@ impl Stored {
                 elsewhere.items.retain(|name| terms.are_in(name.as_str()) && caller.sees(name));
                 here.merged_with_page(elsewhere, last, limit)
             }))
-        })
-    }
-
-    /// One page of the repositories that [`Stored::search`] finds in the ledger, the largest first.
-    ///
-    /// `last` is the `next` value of the previous page, in the format `BYTES:NAME`. This reads the usage of every
-    /// repository, which takes about 50 ms for 100,000 repositories.
-    pub fn largest<'a>(
-        &'a self,
-        caller: &'a Caller,
-        terms: &'a SearchTerms,
-        n: usize,
-        last: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Page<RepositoryName>, Error>> {
-        Box::pin(async move {
-            if !caller.may_list() {
-                return Err(Error::Denied(format!("{} may not list repositories", caller.subject())));
-            }
-            let limit = n.clamp(1, PAGE_ITEMS_MAX);
-            let last = last.and_then(|last| last.split_once(':'));
-            let last =
-                last.and_then(|(bytes, name)| Some((Reverse(bytes.parse::<u64>().ok()?), name.to_owned())));
-            let view = self.local.view()?;
-            let caller = caller.clone();
-            let terms = terms.clone();
-            let read = move || {
-                // Keeps the `limit + 1` largest repositories. The smallest of them is at the top of the heap.
-                let mut best: BinaryHeap<(Reverse<u64>, String)> = BinaryHeap::with_capacity(limit + 2);
-                let mut visit = |name: &RepositoryName, usage: Usage| {
-                    let place = (Reverse(usage.bytes), name.as_str());
-                    let follows_last =
-                        last.as_ref().is_none_or(|(bytes, name)| place > (*bytes, name.as_str()));
-                    let fits_in_heap = best.len() <= limit
-                        || best.peek().is_some_and(|(bytes, name)| place < (*bytes, name.as_str()));
-                    if follows_last && fits_in_heap && terms.are_in(name.as_str()) && caller.sees(name) {
-                        best.push((Reverse(usage.bytes), name.to_string()));
-                        if best.len() > limit + 1 {
-                            best.pop();
-                        }
-                    }
-                    ControlFlow::Continue(())
-                };
-                for prefix in prefixes(&caller) {
-                    view.usages(&prefix, &mut visit)?;
-                }
-                let mut best = best.into_sorted_vec();
-                let has_more = best.len() > limit;
-                best.truncate(limit);
-                let next = if has_more {
-                    best.last().map(|(Reverse(bytes), name)| format!("{bytes}:{name}"))
-                } else {
-                    None
-                };
-                let names = best.iter().map(|(_, name)| RepositoryName::parse(name));
-                let items = names.collect::<Result<_, _>>().map_err(|_| Error::NameUnknown)?;
-                Ok(Page { items, next })
-            };
-            self.local.runtime.blocking("largest repositories", read).await?
         })
     }
 

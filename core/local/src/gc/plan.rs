@@ -33,12 +33,35 @@ pub struct Planned {
     pub reason: String,
 }
 
-/// Plans up to `limit` manifests of a repository, starting after the digest `after`. `evaluated` is the result of the
-/// retention rule for each tag.
+/// What the retention rule of a repository says about its tags.
+pub(super) struct RuleResults {
+    /// Why each tag is kept; `None` for an expired tag. A tag to which no retention rule applies has no entry.
+    reasons_to_keep: HashMap<Tag, Option<&'static str>>,
+    /// The expired tags, by the manifest that they point to.
+    expired: HashMap<Digest, Vec<Tag>>,
+}
+
+impl RuleResults {
+    pub(super) fn new(evaluated: Vec<EvaluatedTag>) -> Self {
+        let mut expired = HashMap::<Digest, Vec<Tag>>::new();
+        for evaluated_tag in evaluated.iter().filter(|evaluated_tag| evaluated_tag.kept.is_none()) {
+            expired.entry(evaluated_tag.digest.clone()).or_default().push(evaluated_tag.tag.clone());
+        }
+        let reasons_to_keep =
+            evaluated.into_iter().map(|evaluated| (evaluated.tag, evaluated.kept)).collect();
+        Self { reasons_to_keep, expired }
+    }
+
+    pub(super) fn tag_count(&self) -> usize {
+        self.reasons_to_keep.len()
+    }
+}
+
+/// Plans up to `limit` manifests of a repository, starting after the digest `after`.
 pub(super) fn plan(
     pruner: &Pruner,
     repository: &RepositoryName,
-    evaluated: Vec<EvaluatedTag>,
+    results: &RuleResults,
     after: Option<&Digest>,
     limit: usize,
 ) -> Result<Vec<Planned>, Error> {
@@ -46,18 +69,11 @@ pub(super) fn plan(
     let view = &local.view()?;
     let settings = &*local.settings();
     let now_ms = local.runtime.clock.unix_ms();
-    let mut expired = HashMap::<Digest, Vec<Tag>>::new();
-    for evaluated_tag in evaluated.iter().filter(|evaluated_tag| evaluated_tag.kept.is_none()) {
-        expired.entry(evaluated_tag.digest.clone()).or_default().push(evaluated_tag.tag.clone());
-    }
-    let reasons_to_keep: HashMap<Tag, Option<&str>> =
-        evaluated.into_iter().map(|evaluated| (evaluated.tag, evaluated.kept)).collect();
     let mut planner = Planner {
         view,
         settings,
         repository,
-        reasons_to_keep,
-        expired,
+        results,
         forecast: Forecast::new(view, settings, &**fetcher, &uses.log),
         now_ms,
     };
@@ -69,17 +85,14 @@ struct Planner<'a> {
     view: &'a View,
     settings: &'a StorageSettings,
     repository: &'a RepositoryName,
-    /// Why each tag is kept; `None` for an expired tag. A tag to which no retention rule applies has no entry.
-    reasons_to_keep: HashMap<Tag, Option<&'static str>>,
-    /// The expired tags, by the manifest that they point to.
-    expired: HashMap<Digest, Vec<Tag>>,
+    results: &'a RuleResults,
     forecast: Forecast<'a>,
     now_ms: u64,
 }
 
 impl Planner<'_> {
     fn plan(&mut self, digest: Digest) -> Result<Planned, Error> {
-        let expired_tags = self.expired.remove(&digest).unwrap_or_default();
+        let expired_tags = self.results.expired.get(&digest).cloned().unwrap_or_default();
         // Raise the limit by the number of expired tags, because a kept tag may come after many expired ones.
         let mut tags = self.view.tags_of(self.repository, &digest, TAGS_MAX + expired_tags.len())?;
         let (goes_at_ms, reason) = self.reason(&digest, &tags)?;
@@ -129,7 +142,7 @@ impl Planner<'_> {
 
     /// The first of these tags that is kept, with the reason if a retention rule applies.
     fn kept_tag<'t>(&self, tags: &'t [Tag]) -> Option<(&'t Tag, Option<&'static str>)> {
-        tags.iter().find_map(|tag| match self.reasons_to_keep.get(tag) {
+        tags.iter().find_map(|tag| match self.results.reasons_to_keep.get(tag) {
             // No rule applies.
             None => Some((tag, None)),
             Some(Some(reason)) => Some((tag, Some(*reason))),

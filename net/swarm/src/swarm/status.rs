@@ -85,6 +85,39 @@ impl Swarm {
         })
     }
 
+    /// At most `limit` repositories of all members. A limit above [`LISTED_MAX`] asks for the whole list.
+    async fn page_of_all_repositories(&self, after: Option<&str>, limit: usize) -> Result<Response, Refused> {
+        let running = self.connection.running().ok_or(SwarmError::Alone)?;
+        let listed = running.peers.page_of_repositories(after, limit.min(LISTED_MAX)).await;
+        let of_others = match self.unless_agent(listed).complete() {
+            Ok((page, _)) => page,
+            Err(error) => return Ok(Response::refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string())),
+        };
+        if limit > LISTED_MAX && of_others.next.is_some() {
+            let why = "the swarm has too many repositories for one list: ask for pages with `n`";
+            return Ok(Response::refusal(StatusCode::UNPROCESSABLE_ENTITY, why));
+        }
+        let owner = Caller::administrator();
+        let terms = SearchTerms::default();
+        let stored = running.peers.registry.stored();
+        let mut own = stored.search(&owner, &terms, Some(limit), after).await?;
+        while own.items.len() < limit
+            && let Some(last) = own.next.take()
+        {
+            let page = stored.search(&owner, &terms, Some(limit), Some(&last)).await?;
+            own.items.extend(page.items);
+            own.next = page.next;
+        }
+        let Page { items: repositories, next } = own.merged_with_page(of_others, after, limit);
+        let mut elsewhere = Vec::new();
+        for name in &repositories {
+            if !running.has_whole(name).await? {
+                elsewhere.push(name.clone());
+            }
+        }
+        Ok(Response::json(&SwarmRepositories { repositories, elsewhere, next }))
+    }
+
     async fn try_administer(&self, route: &Route, body: &[u8]) -> Result<Option<Response>, Refused> {
         Ok(Some(match route.operation {
             Operation::ShowSwarm => Response::json(&self.status().await?),
@@ -147,43 +180,9 @@ impl Swarm {
                 Response::json(&Box::pin(running.rollout()).await?)
             }
             Operation::ListSwarmRepositories => {
-                let running = self.connection.running().ok_or(SwarmError::Alone)?;
-                let listed = self.unless_agent(running.peers.page_of_repositories(None, LISTED_MAX).await);
-                let Page { items: mut names, next } = match listed.complete() {
-                    Ok((page, _)) => page,
-                    Err(error) => {
-                        return Ok(Some(Response::refusal(
-                            StatusCode::SERVICE_UNAVAILABLE,
-                            &error.to_string(),
-                        )));
-                    }
-                };
-                if next.is_some() {
-                    let why =
-                        "the swarm has too many repositories for one list: read `/v2/_catalog` page by page";
-                    return Ok(Some(Response::refusal(StatusCode::UNPROCESSABLE_ENTITY, why)));
-                }
-                let owner = Caller::administrator();
-                let terms = SearchTerms::default();
-                let mut last = None::<String>;
-                loop {
-                    let page =
-                        running.peers.registry.stored().search(&owner, &terms, None, last.as_deref()).await?;
-                    names.extend(page.items);
-                    last = page.next;
-                    if last.is_none() {
-                        break;
-                    }
-                }
-                names.sort_unstable();
-                names.dedup();
-                let mut elsewhere = Vec::new();
-                for name in &names {
-                    if !running.has_whole(name).await? {
-                        elsewhere.push(name.clone());
-                    }
-                }
-                Response::json(&SwarmRepositories { repositories: names, elsewhere })
+                let limit = route.get("n").and_then(|n| n.parse().ok()).unwrap_or(usize::MAX);
+                let after = route.get("after").filter(|after| !after.is_empty());
+                Box::pin(self.page_of_all_repositories(after, limit)).await?
             }
             Operation::LocateInSwarm => {
                 let running = self.connection.running().ok_or(SwarmError::Alone)?;

@@ -246,6 +246,26 @@ fn the_stylesheet_may_be_kept() {
 }
 
 #[test]
+fn many_users_and_organisations_have_a_second_page() {
+    let administrators = vec!["alice".to_owned()];
+    let settings =
+        dockless_registry::access::Settings { accounts: true, administrators, ..Default::default() };
+    let node = Node::guarded_by(&[], settings);
+    let alice = log_in(&node, "alice", "secret");
+    for (path, name) in [("/users", "user"), ("/organisations", "team")] {
+        for number in 0..=1_000 {
+            let form = format!("do=add&name={name}{number:04}");
+            node.send(&format!("POST {path}"), &[("cookie", &alice)], form).expect(303);
+        }
+        let next = format!("{path}?after={name}0999");
+        let (first, second) = (browse_as(&node, &alice, path).1, browse_as(&node, &alice, &next).1);
+        assert!(first.contains(&next) && !first.contains(&format!("{name}1000")));
+        assert!(second.contains(&format!(">{name}1000<")) && !second.contains(&format!(">{name}0999<")));
+        assert!(!second.contains("rel=\"next\""));
+    }
+}
+
+#[test]
 fn accounts_are_managed_in_the_browser() {
     let administrators = vec!["alice".to_owned()];
     let settings =
