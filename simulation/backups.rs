@@ -34,7 +34,9 @@ const KEEP_ALL_WRITES: u64 = 1;
 
 /// The blobs that a backup asks the node for. A copy cannot wait in simulated time, so they are fetched between two.
 #[derive(Clone, Default)]
-struct AskedBlobs(Arc<Mutex<BTreeMap<(RepositoryName, Digest), Option<Bytes>>>>);
+struct AskedBlobs(Arc<Mutex<BTreeMap<BlobName, Option<Bytes>>>>);
+
+type BlobName = (RepositoryName, Digest);
 
 impl RunningNode for AskedBlobs {
     fn send_blob(

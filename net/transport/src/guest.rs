@@ -48,7 +48,7 @@ impl Issuer {
     /// The text that only those guests have that were allowed to pull from a repository.
     #[must_use]
     pub fn receipt(&self, repository: &str) -> String {
-        hex::encode(&self.receipts.derive(repository))
+        hex::encode(self.receipts.derive(repository))
     }
 
     /// The token for guests, which find their first member at one of `addresses`.
