@@ -184,6 +184,19 @@ fn a_rename_is_refused_while_a_member_is_away() {
 }
 
 #[test]
+fn a_member_with_a_wrong_clock_refuses_a_rename_at_once() {
+    play(swarm(3, 2), "", async |scene| {
+        scene.push_to_rename().await;
+        scene.group.inflict(0, Fault::ClockAhead { seconds: 3_600 });
+        let refused = shown(&scene.ask_to(0, "rename", APP, NEW).await.expect(503));
+        assert!(refused.contains("minutes ahead"), "{refused}");
+        assert_eq!(scene.records_at(0, RowKind::Hold), [""; 0]);
+        scene.group.heal().await.unwrap();
+        scene.expect_only_under(APP, NEW).await;
+    });
+}
+
+#[test]
 fn a_member_does_its_part_of_a_purge_when_it_returns() {
     for setup in both_kinds() {
         play(setup, "", async |scene| {

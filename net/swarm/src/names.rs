@@ -252,6 +252,8 @@ impl NameResolver {
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
         let announcement = OwnAnnouncement::new(self.clone(), repository, names, answers.found.answered);
         self.peers.check_clock(&answers.clocks)?;
+        // A request may fail after some of its changes, whose stamps must be corrected too if this clock is ahead.
+        self.peers.stamps.note(self.peers.runtime.clock.unix_ms());
         match answers.coverage.merge_error.zip(answers.newest_ms) {
             // Fail, because the new change would get an earlier timestamp than the unmerged change that it must
             // replace.

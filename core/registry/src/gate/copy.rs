@@ -123,6 +123,8 @@ impl ImageCopy<'_> {
                     copied => copied?,
                 }
             }
+            let announced =
+                registry.fetcher.names.before_change(repository, Vec::new(), Some(&digest)).await?;
             let put = PutManifest {
                 repository: repository.clone(),
                 digest: record.digest,
@@ -135,6 +137,7 @@ impl ImageCopy<'_> {
                 require_references: is_complete || registry.settings().require_blobs,
             };
             registry.pusher.commit(put).await?;
+            drop(announced);
             // Copy the manifests that contain the image's signatures, with their tags.
             let Some(levels_left) = levels_left.checked_sub(1) else { return Ok(()) };
             for (signature, tag) in registry.views.reader.signature_holders(from, &digest)? {

@@ -301,6 +301,8 @@ impl Rename {
             let bytes = registry.local.view()?.usage(from)?.bytes;
             registry.check_quota(to, bytes).await?;
         }
+        // A member with a wrong clock may change nothing, and would hold both names while it keeps trying.
+        drop(registry.fetcher.names.before_change(to, Vec::new(), old.images.first()).await?);
         self.check_not_cancelled()
     }
 
