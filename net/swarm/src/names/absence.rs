@@ -120,9 +120,10 @@ impl NameResolver {
             facts.is_uploader_away = self.is_any_uploader_away();
         }
         decide(&facts)?;
-        if matches!(facts.record, Record::Pushed | Record::Needed) || facts.upload.is_some() {
+        let is_expected = facts.record == Record::Needed || facts.upload.is_some();
+        if is_expected || facts.record == Record::Pushed {
             let is_manifest = matches!(missing, Missing::Manifest(_));
-            facts.search = Box::pin(self.search_again(repository, &digest, is_manifest)).await;
+            facts.search = Box::pin(self.search_again(repository, &digest, is_manifest, is_expected)).await;
         }
         decide(&facts)
     }
@@ -204,8 +205,15 @@ impl NameResolver {
         })
     }
 
-    /// Asks all members that may have a manifest or blob whether they do.
-    async fn search_again(&self, repository: &RepositoryName, digest: &Digest, is_manifest: bool) -> Search {
+    /// Asks the members whether they have a manifest or blob. As in the first search, those that have only pulled are
+    /// asked only if it `is_expected`. Otherwise a leftover there would be found each time, and never be served.
+    async fn search_again(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        is_manifest: bool,
+        is_expected: bool,
+    ) -> Search {
         let has_it = |member: Member| async move {
             let failed = |why: &dyn std::fmt::Display| SourceError::Unavailable(why.to_string());
             // The first search has waited for this member already.
@@ -233,7 +241,7 @@ impl NameResolver {
             }
             answers
         };
-        match self.locator.search(repository, true).run(ask_all).await {
+        match self.locator.search(repository, is_expected).run(ask_all).await {
             Answers { found: Some(()), .. } => Search::Found,
             Answers { failed: Some(_), .. } => Search::Failed,
             _ => Search::Nothing,
