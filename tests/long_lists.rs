@@ -11,7 +11,7 @@ use dockless_oci::{Algorithm, media_type};
 use dockless_testkit::command::{CommandResult, on};
 use dockless_testkit::image::index;
 use dockless_testkit::process::Options;
-use dockless_testkit::{Content, ImageBuilder, Process};
+use dockless_testkit::{Client, Content, ImageBuilder, Process};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
@@ -31,13 +31,20 @@ fn start(packages: &[String], configuration: &str) -> Process {
     Process::start_in(directory, &Options { arguments, ..Options::default() })
 }
 
+/// Starts a node with accounts. The client is that of an administrator.
+fn start_with_accounts() -> (Process, Client) {
+    let node = start(&[], "[access]\naccounts = true\n");
+    let password = run(&node, "user add a --administrator --json").expect(0).json()["password"].clone();
+    let client = node.client().with_basic("a", password.as_str().unwrap());
+    (node, client)
+}
+
 fn run(node: &Process, words: &str) -> CommandResult {
     on(&node.data(), &Vec::from_iter(words.split(' ')))
 }
 
 /// Pushes a manifest under each pair of a repository and a tag.
-async fn push_all(node: &Process, manifest: &Content, names: impl Iterator<Item = (String, String)>) {
-    let client = &node.client();
+async fn push_all(client: &Client, manifest: &Content, names: impl Iterator<Item = (String, String)>) {
     let push = |(repository, tag): (String, String)| async move {
         client.push_manifest(&repository, &tag, manifest).await;
     };
@@ -48,7 +55,8 @@ async fn push_all(node: &Process, manifest: &Content, names: impl Iterator<Item 
 async fn push_tags(node: &Process, repository: &str, count: usize) {
     let image = ImageBuilder::new(1).build();
     node.client().push_image(repository, Some("0"), &image).await;
-    push_all(node, &image.manifest, (1..count).map(|tag| (repository.to_owned(), tag.to_string()))).await;
+    push_all(&node.client(), &image.manifest, (1..count).map(|tag| (repository.to_owned(), tag.to_string())))
+        .await;
 }
 
 /// Pushes `count` different manifests without content. `name` gives the repository and the tag of each.
@@ -64,14 +72,13 @@ async fn push_indexes(node: &Process, count: usize, name: fn(usize) -> (String, 
 }
 
 /// Gives the first snapshot of the new volume `data` so many tags.
-async fn push_snapshots(node: &Process, count: usize) {
+async fn push_snapshots(node: &Process, client: &Client, count: usize) {
     run(node, "volume create data --size 64MiB").expect(0);
     run(node, "volume snapshot data 0").expect(0);
-    let client = node.client();
     let request = client.get("/v2/volumes/data/manifests/0").header("accept", media_type::OCI_INDEX);
     let bytes = request.send().await.expect(200).body.to_vec();
     let manifest = Content::new(Algorithm::Sha256, media_type::OCI_INDEX, bytes);
-    push_all(node, &manifest, (1..count).map(|tag| ("volumes/data".to_owned(), tag.to_string()))).await;
+    push_all(client, &manifest, (1..count).map(|tag| ("volumes/data".to_owned(), tag.to_string()))).await;
 }
 
 async fn get(node: &Process, path: &str) -> Value {
@@ -145,19 +152,20 @@ async fn a_long_plan_has_each_expired_tag_once() {
 
 #[tokio::test]
 async fn snapshots_have_pages_only_on_request() {
-    let node = start(&[], "");
-    push_snapshots(&node, 1_100).await;
-    let whole = get(&node, "volumes/data/snapshots").await;
+    let (node, client) = start_with_accounts();
+    let get = async |path: &str| client.get(&format!("/api/v1/{path}")).send().await.expect(200).json();
+    push_snapshots(&node, &client, 1_100).await;
+    let whole = get("volumes/data/snapshots").await;
     assert_eq!((distinct(&whole["snapshots"], "/tag"), whole.get("next")), (1_100, None));
     let inspected = run(&node, "volume inspect data --json").expect(0).json();
     assert_eq!((&inspected["snapshots"], &inspected["name"]), (&whole["snapshots"], &json!("data")));
     assert_eq!(run(&node, "volume inspect data").expect(0).stdout.matches("\nsnapshot ").count(), 1_100);
 
-    let first = get(&node, "volumes/data/snapshots?n=1000").await;
+    let first = get("volumes/data/snapshots?n=1000").await;
     let path = format!("volumes/data/snapshots?n=1000&after={}", first["next"].as_str().unwrap());
-    let (kept, forgotten) = (get(&node, &path).await, get(&node, &path).await);
+    let (kept, forgotten) = (get(&path).await, get(&path).await);
     assert_eq!((distinct(&kept["snapshots"], "/tag"), &kept), (100, &forgotten));
-    node.client().get("/api/v1/volumes/data/snapshots?after=x").send().await.expect(400);
+    client.get("/api/v1/volumes/data/snapshots?after=x").send().await.expect(400);
 }
 
 #[tokio::test]
@@ -250,9 +258,7 @@ async fn the_name_of_a_package_neither_stops_a_list_nor_controls_a_terminal() {
 
 #[tokio::test]
 async fn accounts_have_pages_only_on_request() {
-    let node = start(&[], "[access]\naccounts = true\n");
-    let password = run(&node, "user add a --administrator --json").expect(0).json()["password"].clone();
-    let client = node.client().with_basic("a", password.as_str().unwrap());
+    let (node, client) = start_with_accounts();
     for words in ["user add b", "user add c"] {
         run(&node, words).expect(0);
     }
@@ -290,9 +296,7 @@ async fn accounts_have_pages_only_on_request() {
 
 #[tokio::test]
 async fn a_rename_names_a_public_pattern_of_a_later_page() {
-    let node = start(&[], "[access]\naccounts = true\n");
-    let password = run(&node, "user add a --administrator --json").expect(0).json()["password"].clone();
-    let client = node.client().with_basic("a", password.as_str().unwrap());
+    let (node, client) = start_with_accounts();
     client.push_image("team/old", Some("1"), &ImageBuilder::new(1).build()).await;
     for name in (0..1_000).map(|number| format!("team/{number}")).chain(["team/old".to_owned()]) {
         let body = json!({ "repositories": name, "public": true }).to_string();
