@@ -52,7 +52,10 @@ impl Replicas {
             // A change without a target is a tombstone.
             let (Reference::Digest(digest), None) = (name, target) else { continue };
             let link = self.link(&self.local.view()?, repository, digest)?;
-            if link.is_some_and(|link| link.referenced_by.is_none() && link.used_ms < stamp.time_ms) {
+            // A use in the future was recorded while the clock was ahead, and would outlast every deletion until then.
+            let now_ms = self.local.runtime.clock.unix_ms();
+            let is_used_later = |link: &BlobLink| (stamp.time_ms..=now_ms).contains(&link.used_ms);
+            if link.is_some_and(|link| link.referenced_by.is_none() && !is_used_later(&link)) {
                 let unlink = Command::UnlinkBlob { repository: repository.clone(), digest: digest.clone() };
                 // Ignore a rejection: the blob may have been referenced or removed meanwhile.
                 let _ = self.local.submit(unlink).await?;
