@@ -79,8 +79,6 @@ async fn caches_follow_purges(mut servers: Vec<Machine>, password: &str, [connec
     pull(&connected.client().with_login(login.0, login.1), "alice/app", "secret", &secret).await;
     until("the image is not cached again", async || connected.stores(&secret)).await;
     server.ok("rename alice/old alice/new");
-    // The layers stay for the new name, so only the purge of that name lists them.
-    server.ok("bin purge alice/old");
     purge(server, "alice/new:renamed");
     purge(server, "alice/app:promoted");
     until_deleted(&connected, &renamed).await;

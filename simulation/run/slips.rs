@@ -68,11 +68,8 @@ impl Run {
         self.expect_everywhere(FIRST_NAME, false).await?;
 
         self.must_change(restorer, Change::RemoveRepository(SECOND_NAME)).await?;
+        self.group.host(at).must("POST", &format!("bin/purge?repository={SECOND_NAME}"), json!({})).await?;
         for repository in [FIRST_NAME, SECOND_NAME] {
-            self.group
-                .host(at)
-                .must("POST", &format!("bin/purge?repository={repository}"), json!({}))
-                .await?;
             for host in self.group.members() {
                 let listed = host.must("GET", &format!("bin?repository={repository}"), Value::Null).await?;
                 if listed["images"] != json!([]) {

@@ -184,6 +184,22 @@ fn a_rename_is_refused_while_a_member_is_away() {
 }
 
 #[test]
+fn a_purge_after_a_rename_leaves_nothing_under_the_old_name() {
+    for setup in both_kinds() {
+        play(setup, "", async |scene| {
+            scene.push(0, NEW, "leaked", OTHER).await;
+            scene.wait(5).await;
+            scene.ask_to(1, "rename", NEW, APP).await.expect(200);
+            scene.admin(0, "DELETE", &format!("repositories/{APP}/tags/leaked"), Value::Null).await;
+            scene.wait(5).await;
+            assert_eq!(scene.purge_at(0, "leaked").await.expect(200).json()["kept"], json!([]));
+            let mut blobs = scene.users.images[OTHER].blobs();
+            assert!(!blobs.any(|blob| scene.group.members().any(|host| host.has_intact(blob))));
+        });
+    }
+}
+
+#[test]
 fn a_member_with_a_wrong_clock_refuses_a_rename_at_once() {
     play(swarm(3, 2), "", async |scene| {
         scene.push_to_rename().await;

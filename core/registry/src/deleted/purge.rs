@@ -10,6 +10,7 @@ use dockless_contents::jobs::{Rank, Topology, Workers};
 use dockless_local::gc::bin::PurgedHere;
 use dockless_local::gc::remains::Holder;
 use dockless_local::{Error, hold_key};
+use dockless_meta::BinScope;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use parking_lot::Mutex;
@@ -129,6 +130,28 @@ impl Bin {
             }
             Ok(purged)
         })
+    }
+
+    /// Takes the images that `twin` has too out of the bin of `repository`, at the members that answer. Otherwise that
+    /// bin would keep the layers of a renamed image through a purge under its present name.
+    pub(crate) async fn forget_moved(
+        &self,
+        repository: &RepositoryName,
+        twin: &RepositoryName,
+    ) -> Result<(), Error> {
+        let (entries, _) = self.members.entries(&BinScope::Repository(repository.clone()), &|_| true).await?;
+        let mut images = BTreeSet::new();
+        for entry in entries {
+            if self.local.view()?.manifest_head(twin, &entry.digest)?.is_some() {
+                images.insert(entry.digest);
+            }
+        }
+        if images.is_empty() {
+            return Ok(());
+        }
+        let (plans, _) = self.members.plan_purge(repository, Some(&images), &BTreeSet::new()).await?;
+        let parts = plans.into_iter().flat_map(|plan| plan.parts).collect();
+        self.members.purge(repository, Some(&images), &parts, u64::MAX).await.map(drop)
     }
 
     /// Continues the purges that some member has not confirmed, and forgets those that ended a grace period ago.

@@ -371,7 +371,9 @@ impl Rename {
 
     async fn delete_copies(&self) -> Result<(), Error> {
         self.require_only_copies().await?;
-        self.delete(&self.record.to).await
+        let Record { from, to, .. } = &self.record;
+        self.delete(to).await?;
+        self.registry.bin().forget_moved(to, from).await
     }
 
     async fn delete_old_name(&self) -> Result<Renamed, Error> {
@@ -390,6 +392,7 @@ impl Rename {
             image.deleted_ms >= began_ms && !was_copied
         });
         let in_bin = deleted.into_iter().filter_map(|image| image.tag).collect();
+        registry.bin().forget_moved(from, to).await?;
         Ok(Renamed { in_bin, ..effect(registry, &self.record).await? })
     }
 
