@@ -427,8 +427,15 @@ impl Origin {
         });
         let failure = lock().2.take();
         drop(shared);
+        if let Some(failure) = failure {
+            return Err(failure);
+        }
+        // A run that was killed may have left blobs whose names a power cut would still take.
+        if copied.copied_bytes < copied.bytes {
+            sync_blob_folders(disk, to)?;
+        }
         copied.left_out.sort_by(|a, b| a.item.cmp(&b.item));
-        failure.map_or(Ok(copied), Err)
+        Ok(copied)
     }
 
     /// Copies a blob from its file, or else through the node.
@@ -572,6 +579,14 @@ fn blob_folders(disk: &dyn Disk, store: &Path) -> io::Result<Vec<(String, PathBu
         folders.extend(shards.into_iter().map(|shard| (algorithm.clone(), folder.join(shard))));
     }
     Ok(folders)
+}
+
+/// Makes the names of all blobs of a data directory durable.
+fn sync_blob_folders(disk: &dyn Disk, data: &DataDirectory) -> io::Result<()> {
+    let shards = blob_folders(disk, &data.store())?;
+    let ancestors = shards.iter().flat_map(|(_, shard)| shard.ancestors());
+    let folders = BTreeSet::from_iter(ancestors.filter(|folder| folder.starts_with(data.path())));
+    folders.into_iter().try_for_each(|folder| disk.sync_dir(folder))
 }
 
 /// The blobs with a file in a store, in the order of their digests. One folder at a time is in memory.
