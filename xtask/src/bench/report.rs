@@ -57,7 +57,8 @@ fn summary(rows: &[&Figures]) -> String {
     text.push_str(
         "\n![These rows as bars, with all programs](chart.svg)\n\n[All results](results.md) with their commits and \
          machines, [how they are measured](methods.md), [missed targets](missed.md), \
-         [agents beside Spegel](agents.md), and [what 100,000 clients need](fleet.md).\n",
+         [agents beside Spegel](agents.md), [long lists](lists.md), and \
+         [what 100,000 clients need](fleet.md).\n",
     );
     text
 }

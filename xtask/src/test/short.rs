@@ -41,6 +41,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "once::replication::every_member_of_a_swarm_falls_through",
         "overview::a_repository_is_described_by_its_image_and_counts_pulls",
         "problems::an_upstream_that_is_down",
+        "purged_copies::an_agent_deletes_spans_and_keeps_the_copies_of_other_registries",
         "releases::",
         "retention::uses_on_a_member_without_the_rule_count_also_after_it_left",
         "scans::each_pushed_image_gets_the_result_of_the_program",
