@@ -283,6 +283,12 @@ impl History {
                 let images = Vec::from_iter(images.map(|image| Name::Manifest(repository, image)));
                 self.released.extend(images);
             }
+            // A deletion without a response may still arrive, and take the tag from this image.
+            if let (Name::Tag(repository, _), Seen::Image(image)) = (name, value)
+                && self.is_undecided(name, Seen::Absent)
+            {
+                self.released.insert(Name::Manifest(repository, image));
+            }
             // The removal takes the tags of images that its member does not know, and leaves those images as garbage.
             if let (Name::Tag(repository, _), Change::RemoveRepository(_) | Change::DeleteManifest { .. }) =
                 (name, change)

@@ -102,9 +102,12 @@ impl Run {
         }
         };
         // A permission shows in a request for a repository, which is refused if all its holders may be away, or if no
-        // second storage member confirms that it does not exist.
+        // majority of the storage members confirms that it does not exist.
+        let stores = |number: &usize| !self.group.setup.is_cache(*number);
+        let healthy_storage = healthy.iter().copied().filter(stores).count();
         let has_holders = self.group.numbers().count() - healthy.len() < census.wanted
-            && healthy.iter().filter(|one| !self.group.setup.is_cache(**one)).count() > 1;
+            && healthy_storage > 1
+            && 2 * healthy_storage > self.group.numbers().filter(stores).count();
         let tags = self.scope.images.keys().flat_map(|repository| TAGS.map(|tag| Name::Tag(repository, tag)));
         let rights = self
             .scope
