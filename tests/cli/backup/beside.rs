@@ -211,3 +211,21 @@ async fn no_member_restores_what_was_purged_after_the_backup() {
             .expect(404);
     }
 }
+
+#[tokio::test]
+async fn a_repository_that_was_purged_as_a_whole_stays_gone() {
+    let [first, second] = group_of(Kind::Swarm, ["", ""]).await;
+    let leaked = ImageBuilder::new(1).build();
+    first.client().push_image("you/app", Some("1"), &leaked).await;
+    let directory = tempfile::tempdir().unwrap();
+    let backup = text(directory.path());
+    first.run(&["backup", backup]).expect(0);
+    first.ok("rm you/app --yes");
+    first.ok("bin purge you/app --yes");
+    for member in [&first, &second] {
+        let refused = member.run(&["restore", backup, "--repository", "you/app"]).expect(1);
+        refused.assert_stderr("nothing was restored");
+        let layer = format!("/v2/you/app/blobs/{}", leaked.layers[0].digest);
+        member.client().get(&layer).send().await.expect(404);
+    }
+}

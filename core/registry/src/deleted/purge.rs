@@ -273,7 +273,7 @@ impl Bin {
         let purged = Purged { images: record.listed(), bytes, kept, exposed: exposed(&remains), missing };
         let mut unwanted = &record.parts() - &purged.kept;
         unwanted.extend(purged.exposed.keys().cloned());
-        if let Err(error) = self.remember_purged(repository, unwanted, target.image.is_none()).await {
+        if let Err(error) = self.remember_purged(repository, unwanted).await {
             // Nothing else may lead to the digests any more.
             self.purges.unsaved.lock().extend(record.to_unsaved().map(|kept| (target.to_string(), kept)));
             return Err(if error == Error::DiskFull {

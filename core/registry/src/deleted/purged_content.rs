@@ -23,8 +23,6 @@ const ROWS_PER_PAGE: usize = 20;
 #[derive(Deserialize, Serialize)]
 struct Row {
     digests: Vec<Digest>,
-    /// Whether the purge took all of a deleted repository.
-    is_whole_repository: bool,
 }
 
 /// The content of all rows.
@@ -74,40 +72,30 @@ fn decode(text: &str) -> Result<Row, Error> {
         .map_err(|error| Error::Internal(format!("a list of purged content is invalid: {error}")))
 }
 
-fn has_tags(view: &View, repository: &RepositoryName) -> Result<bool, Error> {
-    Ok(!view.tags(repository, None, 1)?.is_empty())
-}
-
 impl Bin {
-    /// Records the manifests and blobs that a purge has removed. `is_whole_bin` if it has named no image.
+    /// Records the manifests and blobs that a purge has removed.
     pub(super) async fn remember_purged(
         &self,
         repository: &RepositoryName,
         mut digests: BTreeSet<Digest>,
-        is_whole_bin: bool,
     ) -> Result<(), Error> {
         let view = self.local.view()?;
-        let is_whole_repository = is_whole_bin && !has_tags(&view, repository)?;
         for text in view.rows_below(&prefix(repository))?.values() {
-            let row = decode(text)?;
-            if is_whole_repository || !row.is_whole_repository {
-                for known in &row.digests {
-                    digests.remove(known);
-                }
+            for known in &decode(text)?.digests {
+                digests.remove(known);
             }
         }
         drop(view);
         for digests in Vec::from_iter(digests).chunks(DIGESTS_PER_ROW) {
             let key = prefix(repository) + &hex_id(&*self.local.runtime.entropy, 8);
-            let after = Some(json!(Row { digests: digests.to_vec(), is_whole_repository }).to_string());
+            let after = Some(json!(Row { digests: digests.to_vec() }).to_string());
             self.local.change_rows(vec![AccountChange { key, before: None, after }]).await?;
         }
         Ok(())
     }
 
     /// A page of the purged manifests and blobs that a restore of the repository must leave out, and the `after` of the
-    /// next page. What was pushed again does not count. Nor does the purge of a whole repository while that has no tags:
-    /// whoever restores it then asks for exactly that content.
+    /// next page. What was pushed again does not count.
     pub fn purged_content(
         &self,
         repository: &RepositoryName,
@@ -118,11 +106,7 @@ impl Bin {
         let rows = view.accounts(&prefix, after.as_deref(), ROWS_PER_PAGE)?;
         let mut purged = Vec::new();
         for (_, text) in &rows {
-            let row = decode(text)?;
-            if row.is_whole_repository && !has_tags(&view, repository)? {
-                continue;
-            }
-            for digest in row.digests {
+            for digest in decode(text)?.digests {
                 if view.manifest_head(repository, &digest)?.is_none()
                     && view.blob(repository, &digest)?.is_none()
                 {

@@ -19,6 +19,9 @@ use crate::NodeArgs;
 use crate::terminal::output;
 use crate::transfer::import::Import;
 
+const TO_GET_PURGED: &str =
+    "to get one all the same, restore the whole backup into another directory, and copy it from that node";
+
 pub(super) async fn bring_back(
     node: &NodeArgs,
     backup: &Path,
@@ -46,6 +49,10 @@ pub(super) async fn bring_back(
     let withheld = leave_out_purged(&mut bundle, repository, &purged_content(node, repository).await?);
     if !bundle.images.is_empty() {
         Box::pin(push(node, backup, bundle, repository)).await?;
+    } else if current.is_empty() {
+        let message =
+            format!("nothing was restored: all images of {repository} in this state have purged content");
+        return Err(Failure::failed(message).hint(TO_GET_PURGED));
     } else if node.json {
         output::json(&json!({ "images": [], "left_out": [] }))?;
     } else {
@@ -54,8 +61,11 @@ pub(super) async fn bring_back(
     if withheld == 0 {
         return Ok(());
     }
-    Err(Failure::failed(format!("{} left out; everything else was restored", output::count(withheld, "image")))
-        .hint("to get one all the same, restore the whole backup into another directory, and copy it from that node"))
+    Err(Failure::failed(format!(
+        "{} left out; everything else was restored",
+        output::count(withheld, "image")
+    ))
+    .hint(TO_GET_PURGED))
 }
 
 /// Names and removes the images with purged content. Returns the number of those that were not purged themselves.
