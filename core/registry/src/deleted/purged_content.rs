@@ -72,7 +72,43 @@ fn decode(text: &str) -> Result<Row, Error> {
         .map_err(|error| Error::Internal(format!("a list of purged content is invalid: {error}")))
 }
 
+/// What the keys of the rows begin with that name the repositories to which one was renamed.
+fn renames_prefix(repository: &RepositoryName) -> String {
+    format!("{}renamed/{repository} ", RowKind::Job.prefix())
+}
+
+/// A repository, and all names that its images have got by renames.
+fn with_later_names(view: &View, repository: &RepositoryName) -> Result<BTreeSet<RepositoryName>, Error> {
+    let mut names = BTreeSet::from([repository.clone()]);
+    let mut waiting = vec![repository.clone()];
+    while let Some(name) = waiting.pop() {
+        let prefix = renames_prefix(&name);
+        for key in view.rows_below(&prefix)?.keys() {
+            if let Ok(later) = RepositoryName::parse(&key[prefix.len()..])
+                && names.insert(later.clone())
+            {
+                waiting.push(later);
+            }
+        }
+    }
+    Ok(names)
+}
+
 impl Bin {
+    /// Records a rename, because earlier backups have the images under a name that later purges do not use.
+    pub(crate) async fn remember_rename(
+        &self,
+        from: &RepositoryName,
+        to: &RepositoryName,
+    ) -> Result<(), Error> {
+        let key = format!("{}{to}", renames_prefix(from));
+        // The change is refused if the row exists.
+        self.local
+            .change_rows(vec![AccountChange { key, before: None, after: Some("{}".to_owned()) }])
+            .await?;
+        Ok(())
+    }
+
     /// Records the manifests and blobs that a purge has removed.
     pub(super) async fn remember_purged(
         &self,
@@ -95,15 +131,28 @@ impl Bin {
     }
 
     /// A page of the purged manifests and blobs that a restore of the repository must leave out, and the `after` of the
-    /// next page. What was pushed again does not count.
+    /// next page. What was purged after a rename counts too, and what was pushed again does not.
     pub fn purged_content(
         &self,
         repository: &RepositoryName,
         after: Option<&str>,
     ) -> Result<(Vec<Digest>, Option<String>), Error> {
-        let (view, prefix) = (self.local.view()?, prefix(repository));
-        let after = after.map(|id| format!("{prefix}{id}"));
-        let rows = view.accounts(&prefix, after.as_deref(), ROWS_PER_PAGE)?;
+        let view = self.local.view()?;
+        let all = prefix_of_all();
+        let after = after.map(|after| format!("{all}{after}"));
+        let mut rows = Vec::new();
+        for name in with_later_names(&view, repository)? {
+            let prefix = prefix(&name);
+            match &after {
+                Some(after) if after.starts_with(&prefix) => {
+                    rows.extend(view.accounts(&prefix, Some(after), ROWS_PER_PAGE)?);
+                }
+                Some(after) if *after > prefix => {}
+                _ => rows.extend(view.accounts(&prefix, None, ROWS_PER_PAGE)?),
+            }
+        }
+        rows.sort();
+        rows.truncate(ROWS_PER_PAGE);
         let mut purged = Vec::new();
         for (_, text) in &rows {
             for digest in decode(text)?.digests {
@@ -114,7 +163,7 @@ impl Bin {
                 }
             }
         }
-        let next = rows.get(ROWS_PER_PAGE - 1).map(|(key, _)| key[prefix.len()..].to_owned());
+        let next = rows.get(ROWS_PER_PAGE - 1).map(|(key, _)| key[all.len()..].to_owned());
         Ok((purged, next))
     }
 }

@@ -383,6 +383,7 @@ impl Rename {
         if let Some(tag) = Snapshot::of(registry, from).await?.tag_missing_in(&new) {
             return Err(Error::Denied(format!("{from}:{tag} has an image that {to}:{tag} lacks")));
         }
+        registry.bin().remember_rename(from, to).await?;
         let began_ms = registry.local.runtime.clock.unix_ms();
         Actor::deleting_at(began_ms).run(self.delete(from)).await?;
         let mut deleted = registry.bin().list(&BinScope::Repository(from.clone()), &|_| true).await?.images;
