@@ -28,6 +28,9 @@ const RETRIED_FOR: Duration = Duration::from_secs(10);
 /// How long a push waits for the last member after losing it, because a connection that was reset returns at once.
 const RETURN_WITHIN: Duration = Duration::from_secs(3);
 
+/// How long a deletion waits for a second copy. It has taken effect here and cannot be repeated, so it does not fail.
+const DELETION_WAITS: Duration = Duration::from_secs(3);
+
 impl Replication {
     /// Replicates a change that a client made here. Returns when `swarm.acknowledge` nodes have it.
     pub(crate) async fn acknowledge(
@@ -51,8 +54,15 @@ impl Replication {
         let wanted = required.max(own + usize::from(self.state.is_leaving()));
         if wanted > own {
             self.require_copies(repository, index, own, wanted).await?;
-        } else if is_push && settings.acknowledge.is_none() && self.expects_others() {
-            let copies = self.peers.until_stopped(self.await_second_copy(repository, index)).await;
+        } else if settings.acknowledge.is_none() && self.expects_others() {
+            let copying = self.peers.until_stopped(self.await_second_copy(repository, index));
+            let copies = if is_push {
+                copying.await
+            } else {
+                timeout(&*self.peers.runtime.clock, DELETION_WAITS, copying)
+                    .await
+                    .unwrap_or(Some(Ok(Copies::OnlyHere)))
+            };
             return copies.unwrap_or(Err(NamesError::Reconnecting));
         }
         Ok(Copies::Enough)
