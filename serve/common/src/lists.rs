@@ -11,7 +11,7 @@ pub fn warn_if_stale(headers: &mut HeaderMap, freshness: Freshness) {
     let text = match freshness {
         Freshness::Current => return,
         Freshness::Unconfirmed => {
-            "110 - \"no other member of the swarm answers: this list is that of this node, and may be incomplete\""
+            "110 - \"too few other members answer: this list is that of this node, and may be incomplete\""
         }
         Freshness::Stale => {
             "110 - \"another registry does not answer: this list is that of this node, and may be incomplete\""
