@@ -100,6 +100,38 @@ async fn members_of_a_cluster_undo_and_purge() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pull_from_a_returning_member_does_not_undo_a_purge() {
+    let [mut first, second, mut third] = group_of(Kind::Swarm, ["swarm.copies = 3"; 3]).await;
+    let leaked = ImageBuilder::new(1).build();
+    first.client().push_image("you/app", Some("leaked"), &leaked).await;
+    until("the third member has a replica", async || third.stores(&leaked)).await;
+    third.kill();
+    first.ok("rm you/app:leaked");
+    first.run(&["bin", "purge", "you/app:leaked", "--yes"]).expect(1);
+    // The member that runs the purge is away, so that the pull comes first.
+    first.stop();
+    third.start();
+    second.answers(&format!("/v2/you/app/manifests/{}", leaked.manifest.digest), 200).await;
+    pull(&second.client(), "you/app", leaked.manifest.digest.as_str(), &leaked).await;
+    first.start();
+    let layer = format!("/v2/you/app/blobs/{}", leaked.layers[0].digest);
+    until("no member has the layer", async || {
+        ![&first, &second, &third].iter().any(|one| one.stores(&leaked))
+    })
+    .await;
+    second.answers(&layer, 404).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_tag_stays_deleted_if_its_member_crashes() {
+    let [mut first, second] = group_of(Kind::Swarm, ["", ""]).await;
+    first.client().push_image("you/app", Some("1"), &ImageBuilder::new(1).build()).await;
+    first.client().delete("/v2/you/app/manifests/1").send().await.expect(202);
+    first.kill();
+    second.client().get("/v2/you/app/manifests/1").send().await.expect(404);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_bin_names_a_member_that_is_away() {
     let [mut storage, cache] = group_of(Kind::Swarm, ["", CACHE]).await;
     let pushed = Pushed::to(&storage.client(), "you/app").await;

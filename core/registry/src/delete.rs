@@ -276,7 +276,7 @@ impl Deleter {
     /// Deletes a blob from a repository on all members, unless a manifest on any member references the blob.
     pub(crate) async fn delete_blob_everywhere(
         &self,
-        Member { node, accounts }: Member,
+        member: Member,
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<(), Error> {
@@ -321,20 +321,28 @@ impl Deleter {
             let time_ms = earlier
                 .map(|at_ms| at_ms.saturating_add(1))
                 .fold(self.local.runtime.clock.unix_ms(), u64::max);
-            let repository = repository.clone();
-            let stamp = Stamp { time_ms, node };
-            let tombstone = NameChange {
-                repository,
-                name,
-                target: None,
-                stamp,
-                accounts,
-                signature: None,
-                last_target: None,
-            };
-            self.local.submit(Command::MergeChanges { changes: vec![tombstone] }).await??;
+            let changes = vec![tombstone(&member, repository, name, time_ms)];
+            self.local.submit(Command::MergeChanges { changes }).await??;
         }
         self.fetcher.names.deleted(repository).await;
         Ok(())
+    }
+}
+
+/// The change by which `member` deletes a manifest or blob at all members.
+pub(crate) fn tombstone(
+    member: &Member,
+    repository: &RepositoryName,
+    name: Reference,
+    time_ms: u64,
+) -> NameChange {
+    NameChange {
+        repository: repository.clone(),
+        name,
+        target: None,
+        stamp: Stamp { time_ms, node: member.node },
+        accounts: member.accounts,
+        signature: None,
+        last_target: None,
     }
 }

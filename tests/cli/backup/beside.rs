@@ -229,3 +229,49 @@ async fn a_repository_that_was_purged_as_a_whole_stays_gone() {
         member.client().get(&layer).send().await.expect(404);
     }
 }
+
+#[tokio::test]
+async fn a_purge_under_the_new_name_counts_for_a_restore_of_the_old_one() {
+    let [first, second] = group_of(Kind::Swarm, ["", ""]).await;
+    let [release, leaked] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    first.client().push_image("you/app", Some("1"), &release).await;
+    first.client().push_image("you/app", Some("leaked"), &leaked).await;
+    let directory = tempfile::tempdir().unwrap();
+    let backup = text(directory.path());
+    first.run(&["backup", backup]).expect(0);
+    first.ok("rename you/app team/app");
+    first.ok("rename team/app archive/app");
+    first.ok("rm archive/app:leaked");
+    first.ok("bin purge archive/app:leaked --yes");
+    let done = second.run(&["restore", backup, "--repository", "you/app"]).expect(0);
+    done.assert_stderr("you/app:leaked was purged");
+    pull(&second.client(), "you/app", "1", &release).await;
+    second.answers(&format!("/v2/you/app/blobs/{}", leaked.layers[0].digest), 404).await;
+}
+
+#[tokio::test]
+async fn a_restored_member_does_not_bring_a_purged_image_back() {
+    let [first, mut second] = group_of(Kind::Swarm, ["", ""]).await;
+    let [release, leaked] = [1, 2].map(|seed| ImageBuilder::new(seed).build());
+    first.client().push_image("you/app", Some("1"), &release).await;
+    first.client().push_image("you/app", Some("leaked"), &leaked).await;
+    let directory = tempfile::tempdir().unwrap();
+    let backup = text(directory.path());
+    second.run(&["backup", backup]).expect(0);
+    first.ok("rm you/app:leaked");
+    first.ok("bin purge you/app:leaked --yes");
+    second.wipe();
+    second.configure("");
+    on(&second.data(), &["restore", backup, "--live"]).expect(0);
+    second.start();
+    second.knows(1).await;
+    let manifest = format!("/v2/you/app/manifests/{}", leaked.manifest.digest);
+    let layer = format!("/v2/you/app/blobs/{}", leaked.layers[0].digest);
+    for target in [manifest, layer] {
+        first.client().get(&target).send().await.expect(404);
+        second.answers(&target, 404).await;
+    }
+    assert!(!first.stores(&leaked));
+    second.client().push_image("you/app", Some("again"), &leaked).await;
+    pull(&first.client(), "you/app", "again", &leaked).await;
+}

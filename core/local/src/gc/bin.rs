@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use dockless_meta::{BinContent, BinEntry, BinScope, Command, Keeper, OrphanBlob, Unused, UnusedCause, View};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
-use dockless_oci::{Digest, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{BoxFuture, CacheEntry, Evictable, async_trait};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,8 @@ pub struct PurgePlan {
     pub parts: BTreeSet<Digest>,
     /// The rest of their content.
     pub shared: BTreeSet<Digest>,
+    /// In a swarm, the stamp of the latest known push of one of their manifests; otherwise 0. A pull makes no stamp.
+    pub pushed_ms: u64,
 }
 
 /// Works on the bin in this node's ledger (its metadata database).
@@ -330,9 +332,12 @@ impl LocalBin {
         let name = repository.clone();
         let roots = images.clone();
         let parts = parts.clone();
-        let select = move || content_to_purge(&view, &name, &roots, parts);
-        let (content, needed) = self.local.runtime.blocking("read the bin", select).await??;
-        Ok(PurgePlan { images, parts: &content - &needed, shared: &content & &needed })
+        let plan = move || {
+            let (content, needed) = content_to_purge(&view, &name, &roots, parts)?;
+            let pushed_ms = latest_push_ms(&view, &name, &content)?;
+            Ok(PurgePlan { images, parts: &content - &needed, shared: &content & &needed, pushed_ms })
+        };
+        self.local.runtime.blocking("read the bin", plan).await?
     }
 
     /// Removes deleted images for good, with their platforms, signatures and layers.
@@ -543,6 +548,22 @@ fn content_to_purge(
     };
     let others = entries.iter().filter(is_other_image).map(|entry| entry.digest.clone()).collect();
     Ok((content, parts_of(view, repository, others, &attached)?))
+}
+
+fn latest_push_ms(
+    view: &View,
+    repository: &RepositoryName,
+    digests: &BTreeSet<Digest>,
+) -> Result<u64, Error> {
+    let mut latest_ms = 0;
+    for digest in digests {
+        if let Some(change) = view.change(repository, &Reference::Digest(digest.clone()))?
+            && change.target.is_some()
+        {
+            latest_ms = latest_ms.max(change.stamp.time_ms);
+        }
+    }
+    Ok(latest_ms)
 }
 
 /// Adds to `found`, recursively, everything that its manifests reference and all their referrers. Looks in both the

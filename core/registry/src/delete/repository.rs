@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dockless_local::{Actor, Error, NamesError};
-use dockless_meta::{Command, Member, NameChange, Stamp};
+use dockless_meta::{Command, Member};
 use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use futures_util::future::join_all;
 
-use super::Deleter;
+use super::{Deleter, tombstone};
 
 /// The number of concurrent deletes in one repository. Concurrent deletes share disk syncs of the metadata journal.
 const DELETED_AT_ONCE: usize = 64;
@@ -207,7 +207,7 @@ impl Removal<'_> {
     /// Records the deletion of `digests` for all members. Returns whether one of them had no tombstone yet.
     async fn write_tombstones(
         &self,
-        Member { node, accounts }: Member,
+        member: Member,
         kind: ReferenceKind,
         digests: &[Digest],
     ) -> Result<bool, Error> {
@@ -229,17 +229,7 @@ impl Removal<'_> {
                 _ => now_ms + 1,
             };
             let after_ms = known.map_or(0, |known| known.stamp.time_ms);
-            let stamp = Stamp { time_ms: earliest_ms.max(after_ms + 1), node };
-            let repository = repository.clone();
-            changes.push(NameChange {
-                repository,
-                name,
-                target: None,
-                stamp,
-                accounts,
-                signature: None,
-                last_target: None,
-            });
+            changes.push(tombstone(&member, repository, name, earliest_ms.max(after_ms + 1)));
         }
         local.submit(Command::MergeChanges { changes }).await??;
         fetcher.names.deleted(repository).await;

@@ -10,18 +10,22 @@ use dockless_contents::jobs::{Rank, Topology, Workers};
 use dockless_local::gc::bin::PurgedHere;
 use dockless_local::gc::remains::Holder;
 use dockless_local::{Error, hold_key};
-use dockless_meta::BinScope;
+use dockless_meta::{BinScope, Command};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use parking_lot::Mutex;
 
 use super::purge_notices::Notices;
-use super::purge_record::{Item, PurgeRecord, State, Target, UnsavedRecord};
+use super::purge_record::{Header, Item, PurgeRecord, State, Target, UnsavedRecord};
 use super::{Bin, DeletedImage, unknown};
+use crate::delete::tombstone;
 use crate::operations::{Task, Tasks};
 
 /// The longest pause between two attempts to reach the members that have not confirmed a purge.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// The number of tombstones that are announced and recorded together.
+const TOMBSTONES_AT_ONCE: usize = 64;
 
 const UNLISTED: &str = "the images are removed, but the full disk takes no list of them, so caches keep them and a \
                         restore may bring them back: free space and purge again, without restarting the node";
@@ -58,7 +62,7 @@ impl Purged {
 enum Starter {
     /// The run removes the content even if a push is about to use it. That push fails, and can be repeated.
     Request,
-    /// The run may come days later, so it spares what was pushed or deleted since the request.
+    /// The run may come days later, so it spares what was pushed since the request.
     Worker,
 }
 
@@ -224,19 +228,18 @@ impl Bin {
         if let Some(unsaved) = unsaved {
             record.restore(unsaved).await?;
         }
-        let spared_after_ms = match (starter, record.header()) {
-            (Starter::Request, _) => {
-                Box::pin(self.select(target, &mut record)).await?;
-                u64::MAX
-            }
-            (Starter::Worker, Some(header)) if header.state == State::Unconfirmed => header.requested_ms,
-            (Starter::Worker, _) => return Err(Error::ManifestUnknown),
+        if starter == Starter::Request {
+            Box::pin(self.select(target, &mut record)).await?;
+        }
+        let Some(&Header { requested_ms, state: State::Unconfirmed, .. }) = record.header() else {
+            return Err(Error::ManifestUnknown);
         };
         // A request for a whole bin also takes what only other members have in theirs.
         let is_whole_bin = starter == Starter::Request && target.image.is_none();
         let images = if is_whole_bin { None } else { Some(record.images()) };
 
         let (plans, missing) = self.members.plan_purge(repository, images.as_ref(), &record.parts()).await?;
+        let pushed_ms = plans.iter().map(|plan| plan.pushed_ms).max().unwrap_or_default();
         let mut items = Vec::new();
         for plan in plans {
             items.extend(plan.images.into_iter().map(Item::Image));
@@ -248,6 +251,13 @@ impl Bin {
             record.remove().await?;
             return Err(unknown(&missing));
         }
+
+        // A pull may have copied the content from a member that has just returned. Such a copy looks like an upload, so
+        // nothing is spared once all members say that no image was pushed again.
+        let is_swarm = self.members.jobs.workers().topology == Topology::Swarm;
+        let is_unwanted = is_swarm && missing.is_empty() && pushed_ms <= requested_ms;
+        let spared_after_ms =
+            if starter == Starter::Request || is_unwanted { u64::MAX } else { requested_ms };
 
         // A member that has pulled only some of an image cannot tell what belongs to it, so each gets the whole list.
         // The second round removes what a member has fetched from another one during the first.
@@ -283,9 +293,44 @@ impl Bin {
             });
         }
         self.purges.unsaved.lock().remove(&target.to_string());
-        record.set_state(purged.state(self.local.runtime.clock.unix_ms())).await?;
+        let now_ms = self.local.runtime.clock.unix_ms();
+        let mut state = purged.state(now_ms);
+        if purged.missing.is_empty() {
+            // Earlier than now, so that a push beside this run wins.
+            let time_ms = requested_ms.min(now_ms).max(pushed_ms + 1);
+            if let Err(error) =
+                self.write_tombstones(repository, &(&record.parts() - &purged.kept), time_ms).await
+            {
+                tracing::warn!(purge = %target, %error, "recording a purge for restored members failed; it is tried again");
+                state = State::Unconfirmed;
+            }
+        }
+        record.set_state(state).await?;
         self.local.ledger.until_saved().await?;
         Ok(purged)
+    }
+
+    /// In a swarm, records the deletion of content that no member has, so that a member that is restored from an earlier
+    /// backup does not serve it. The deletion of a tag leaves no such record for its image.
+    async fn write_tombstones(
+        &self,
+        repository: &RepositoryName,
+        digests: &BTreeSet<Digest>,
+        time_ms: u64,
+    ) -> Result<(), Error> {
+        let Some(member) = self.local.view()?.member()? else { return Ok(()) };
+        if self.fetcher.sources.is_mirrored(repository) {
+            return Ok(());
+        }
+        let names = Vec::from_iter(digests.iter().cloned().map(Reference::Digest));
+        for names in names.chunks(TOMBSTONES_AT_ONCE) {
+            let _announced = self.fetcher.names.before_change(repository, names.to_vec(), None).await?;
+            let changes =
+                names.iter().map(|name| tombstone(&member, repository, name.clone(), time_ms)).collect();
+            self.local.submit(Command::MergeChanges { changes }).await??;
+            self.fetcher.names.deleted(repository).await;
+        }
+        Ok(())
     }
 
     /// Adds the images that a request names to its record.
