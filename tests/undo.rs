@@ -103,8 +103,8 @@ async fn members_of_a_cluster_undo_and_purge() {
 async fn a_pull_from_a_returning_member_does_not_undo_a_purge() {
     let [mut first, second, mut third] = group_of(Kind::Swarm, ["swarm.copies = 3"; 3]).await;
     let leaked = ImageBuilder::new(1).build();
-    first.client().push_image("you/app", Some("leaked"), &leaked).await;
-    until("the third member has a replica", async || third.stores(&leaked)).await;
+    third.client().push_image("you/app", Some("leaked"), &leaked).await;
+    until("the other members have replicas", async || first.stores(&leaked) && second.stores(&leaked)).await;
     third.kill();
     first.ok("rm you/app:leaked");
     first.run(&["bin", "purge", "you/app:leaked", "--yes"]).expect(1);
