@@ -68,6 +68,7 @@ impl Source for SwarmSource {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let Some(running) = self.running_for_blobs(&context.repository) else { return Ok(None) };
+        Box::pin(running.names.repeat_deletion(&context.repository, digest)).await;
         running.downloader.blob(&context.repository, digest).await
     }
 

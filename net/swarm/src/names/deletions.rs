@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName};
-use dockless_peers::calls;
 use dockless_peers::{ChangesQuery, LOOKUP_ANSWER_MAX, PeerError, Response};
+use dockless_peers::{calls, ledger};
 use dockless_registry::Error;
 use dockless_transport::Member;
 use futures_util::future::join_all;
@@ -58,6 +58,37 @@ impl NameResolver {
             .iter()
             .filter_map(tombstone)
             .collect()
+    }
+
+    /// Sends the tombstone of a blob to the members that have missed it, before the blob is searched for. Otherwise this
+    /// node would copy a deleted blob from a member that has just returned, and the copy would outlast the deletion.
+    pub(crate) async fn repeat_deletion(&self, repository: &RepositoryName, blob: &Digest) {
+        let tombstone = |digest: &Digest| {
+            let change =
+                self.peers.registry.stored().latest_change(repository, &Reference::Digest(digest.clone()));
+            change.ok()?.filter(|change| change.target.is_none())
+        };
+        let Some(deletion) = tombstone(blob) else { return };
+        // A blob that was pushed again keeps its tombstone.
+        if ledger::must_exist(&self.peers.registry, repository, blob).unwrap_or(true) {
+            return;
+        }
+        let repeat_at = async |member| {
+            let (member, links) = self.links_on(member, blob, Some(repository)).await;
+            let Some(link) = links.first() else { return };
+            let mut tombstones = vec![deletion.clone()];
+            let is_outdated = match &link.referenced_by {
+                Some(manifest) => {
+                    tombstones.extend(tombstone(manifest));
+                    tombstones.len() > 1
+                }
+                None => link.used_ms == 0,
+            };
+            if is_outdated {
+                self.send_tombstones(&[&member], repository, &tombstones).await;
+            }
+        };
+        join_all(self.members_around(repository).await.into_iter().map(repeat_at)).await;
     }
 
     async fn send_tombstones(

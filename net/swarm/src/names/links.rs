@@ -67,7 +67,7 @@ impl NameResolver {
     }
 
     /// Asks one member for its links to a blob. A silent or failing member counts as having none.
-    async fn links_on(
+    pub(super) async fn links_on(
         &self,
         member: Member,
         digest: &Digest,
