@@ -255,7 +255,11 @@ impl Bin {
         // A pull may have copied the content from a member that has just returned. Such a copy looks like an upload, so
         // nothing is spared once all members say that no image was pushed again.
         let is_swarm = self.members.jobs.workers().topology == Topology::Swarm;
-        let is_unwanted = is_swarm && missing.is_empty() && pushed_ms <= requested_ms;
+        // The clock of this node may be behind the deletions, which came before the request.
+        let deletions =
+            record.listed().into_iter().map(|image| image.deleted_ms.max(image.pushed_ms.unwrap_or(0)));
+        let is_pushed_again = pushed_ms > deletions.fold(requested_ms, u64::max);
+        let is_unwanted = is_swarm && missing.is_empty() && !is_pushed_again;
         let spared_after_ms =
             if starter == Starter::Request || is_unwanted { u64::MAX } else { requested_ms };
 
