@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dockless_oci::Algorithm;
+use dockless_store::blob_path;
 use dockless_testkit::command::{on, run};
 use dockless_testkit::image::index;
 use dockless_testkit::machine::{Kind, Machine, group_of};
@@ -100,6 +101,7 @@ async fn members_of_a_cluster_undo_and_purge() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::disallowed_methods, reason = "files of real processes")]
 async fn a_pull_from_a_returning_member_does_not_undo_a_purge() {
     let [mut first, second, mut third] = group_of(Kind::Swarm, ["swarm.copies = 3"; 3]).await;
     let leaked = ImageBuilder::new(1).build();
@@ -116,7 +118,8 @@ async fn a_pull_from_a_returning_member_does_not_undo_a_purge() {
     first.start();
     let layer = format!("/v2/you/app/blobs/{}", leaked.layers[0].digest);
     until("no member has the layer", async || {
-        ![&first, &second, &third].iter().any(|one| one.stores(&leaked))
+        let file = |member: &Machine| blob_path(&member.data().join("store"), &leaked.layers[0].digest);
+        ![&first, &second, &third].into_iter().any(|member| file(member).exists())
     })
     .await;
     second.answers(&layer, 404).await;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dockless_meta::RowKind;
+use dockless_oci::{Reference, RepositoryName};
 use dockless_testkit::Response;
 use futures_util::future::join;
 use serde_json::{Value, json};
@@ -209,6 +210,24 @@ fn a_member_with_a_wrong_clock_refuses_a_rename_at_once() {
         assert_eq!(scene.records_at(0, RowKind::Hold), [""; 0]);
         scene.group.heal().await.unwrap();
         scene.expect_only_under(APP, NEW).await;
+    });
+}
+
+#[test]
+fn a_purge_is_not_confirmed_before_its_tombstones_are_written() {
+    play(swarm(3, 2), "", async |scene| {
+        scene.leak().await;
+        scene.group.inflict(0, Fault::ClockAhead { seconds: 3_600 });
+        let refused = shown(&scene.purge_at(0, "leaked").await.expect(503));
+        assert!(refused.contains("minutes ahead"), "{refused}");
+        scene.group.heal().await.unwrap();
+        scene.wait(60).await;
+        scene.expect_purged().await;
+        let (repository, image) =
+            (RepositoryName::parse(APP).unwrap(), &scene.users.images[OTHER].manifest.digest);
+        let view = scene.group.host(0).view().unwrap();
+        let change = view.change(&repository, &Reference::Digest(image.clone())).unwrap();
+        assert_eq!(change.unwrap().target, None);
     });
 }
 

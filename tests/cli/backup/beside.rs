@@ -271,7 +271,7 @@ async fn a_restored_member_does_not_bring_a_purged_image_back() {
         first.client().get(&target).send().await.expect(404);
         second.answers(&target, 404).await;
     }
-    assert!(!first.stores(&leaked));
+    assert!(!layer_file(&first.data(), &leaked).exists());
     second.client().push_image("you/app", Some("again"), &leaked).await;
     pull(&first.client(), "you/app", "again", &leaked).await;
 }

@@ -298,18 +298,18 @@ impl Bin {
         }
         self.purges.unsaved.lock().remove(&target.to_string());
         let now_ms = self.local.runtime.clock.unix_ms();
-        let mut state = purged.state(now_ms);
         if purged.missing.is_empty() {
             // Earlier than now, so that a push beside this run wins.
             let time_ms = requested_ms.min(now_ms).max(pushed_ms + 1);
-            if let Err(error) =
-                self.write_tombstones(repository, &(&record.parts() - &purged.kept), time_ms).await
-            {
-                tracing::warn!(purge = %target, %error, "recording a purge for restored members failed; it is tried again");
-                state = State::Unconfirmed;
-            }
+            let removed = &record.parts() - &purged.kept;
+            self.write_tombstones(repository, &removed, time_ms).await.map_err(|error| {
+                Error::Unavailable(format!(
+                    "the images are removed, but a member that is restored from a backup would serve them again \
+                     ({error}); the node keeps trying, and the same command confirms it"
+                ))
+            })?;
         }
-        record.set_state(state).await?;
+        record.set_state(purged.state(now_ms)).await?;
         self.local.ledger.until_saved().await?;
         Ok(purged)
     }
