@@ -189,11 +189,15 @@ fn docker_and_podman_say_what_is_full_and_push_again_when_there_is_room() {
             contains_all(&output.fails(), &[why]);
         }
         assert_eq!(node.get(&format!("/v2/{space}/docker/manifests/v1")).status, 404, "nothing was tagged");
-        assert_eq!(
-            std::fs::read_dir(node.data().join("store/uploads")).unwrap().count(),
-            0,
-            "nothing half done"
-        );
+        // After one refusal docker breaks off its other uploads, which stay so that they can be resumed.
+        let log = node.log();
+        let is_refusal = |line: &&str| line.contains("status=403") || line.contains("status=413");
+        let refusals = String::from_iter(log.lines().filter(is_refusal));
+        assert!(refusals.contains(&format!("/v2/{space}/podman/blobs/uploads/")), "{log}");
+        for upload in std::fs::read_dir(node.data().join("store/uploads")).unwrap() {
+            let id = upload.unwrap().file_name().into_string().unwrap();
+            assert!(!refusals.contains(&id), "the refused upload {id} has stayed");
+        }
     };
     refused("small", "the quota of small/** is used up");
 

@@ -117,6 +117,10 @@ impl Node {
         format!("{}/{name}", self.address())
     }
 
+    pub(crate) fn log(&self) -> String {
+        self.process.stderr()
+    }
+
     pub(crate) fn get(&self, target: &str) -> Response {
         self.runtime.block_on(self.client.get(target).send())
     }
