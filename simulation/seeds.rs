@@ -235,10 +235,10 @@ fn seeds_with_slow_lines_and_bad_disks_keep_the_promises() {
     run_all([910_147, 910_192, 910_386].into_iter().map(Case::new), 1);
 }
 
-/// Only a member that has pulled it has a collected manifest, and a member whose clock is an hour ahead renames.
+/// Only a member that has pulled it has a collected manifest, and members with wrong clocks rename and purge.
 #[test]
 fn seeds_with_leftovers_and_wrong_clocks_keep_the_promises() {
-    run_all([1_116_008, 1_116_068, 1_116_288, 1_116_398].into_iter().map(Case::new), 1);
+    run_all([1_116_008, 1_116_068, 1_116_288, 1_116_398, 1_126_738].into_iter().map(Case::new), 1);
 }
 
 /// `DOCKLESS_SEEDS=FIRST..END` chooses others. With `DOCKLESS_FIRST_FAILURE`, it ends at one.

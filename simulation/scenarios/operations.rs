@@ -221,13 +221,13 @@ fn a_purge_is_not_confirmed_before_its_tombstones_are_written() {
         let refused = shown(&scene.purge_at(0, "leaked").await.expect(503));
         assert!(refused.contains("minutes ahead"), "{refused}");
         scene.group.heal().await.unwrap();
+        // The node writes them without a second request.
         scene.wait(60).await;
-        scene.expect_purged().await;
-        let (repository, image) =
-            (RepositoryName::parse(APP).unwrap(), &scene.users.images[OTHER].manifest.digest);
-        let view = scene.group.host(0).view().unwrap();
-        let change = view.change(&repository, &Reference::Digest(image.clone())).unwrap();
+        let repository = RepositoryName::parse(APP).unwrap();
+        let image = Reference::Digest(scene.users.images[OTHER].manifest.digest.clone());
+        let change = scene.group.host(0).view().unwrap().change(&repository, &image).unwrap();
         assert_eq!(change.unwrap().target, None);
+        scene.expect_purged().await;
     });
 }
 
