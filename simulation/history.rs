@@ -174,10 +174,6 @@ impl History {
         self.disturbed_at = self.step;
     }
 
-    pub(crate) fn has_suspects(&self) -> bool {
-        !self.suspects.is_empty()
-    }
-
     fn is_healthy(&self, member: Option<usize>) -> bool {
         member.map_or(self.suspects.is_empty(), |member| !self.suspects.contains(&member))
     }
@@ -499,7 +495,7 @@ impl History {
         })
     }
 
-    /// Checks what any member, also a broken one, says of an object. `has_second_copy` is whether a put waits for one.
+    /// Checks what any member, also a broken one, says of an object. `has_second_copy` is whether a change waits for one.
     pub(crate) fn check_object(
         &self,
         member: usize,
@@ -514,9 +510,7 @@ impl History {
             }
             // The reader then reaches the writer, or must refuse.
             let is_after_faults = is_writer_healthy && write.step > self.disturbed_at;
-            let has_healthy_copy = has_second_copy
-                && write.value != Seen::Absent
-                && (is_writer_healthy || self.suspects.len() == 1);
+            let has_healthy_copy = has_second_copy && (is_writer_healthy || self.suspects.len() == 1);
             !self.has_time_jumped && (is_after_faults || has_healthy_copy)
         };
         let current = self.since_last(name, |write| {

@@ -1,11 +1,10 @@
 //! Requests over S3. Its clients see no mark, so every member, also a broken one, gives a current answer or none.
 
-use super::{REUSED_FOR, Run, same};
+use super::{Run, same};
 use crate::Checked;
 use crate::host::shown;
 use crate::objects::{ObjectRequest, Objects};
 use crate::observation::{Name, Seen};
-use crate::plan::Kind;
 use crate::reached::Rare;
 
 impl Run {
@@ -18,10 +17,6 @@ impl Run {
     }
 
     pub(super) async fn request_object(&mut self, at: usize, request: ObjectRequest) -> Checked {
-        // A writer cannot tell a member that it does not reach to drop its answers.
-        if self.group.setup.kind == Kind::Swarm && self.history.has_suspects() {
-            self.group.world.clock.sleep(REUSED_FOR).await;
-        }
         let objects = Objects(self.group.host(at));
         let seen = match request {
             ObjectRequest::Put(key) => return self.write_object(at, key, Seen::Version(self.turn)).await,

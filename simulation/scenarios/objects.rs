@@ -124,3 +124,36 @@ fn two_members_of_five_refuse_objects_wherever_the_replicas_are() {
         });
     }
 }
+
+#[test]
+fn a_member_that_is_cut_off_right_after_a_read_serves_no_replaced_object() {
+    for reader in 0..3 {
+        play(swarm(3, 3), "", async move |scene| {
+            scene.put_first_version().await;
+            // The writer of the first version no longer keeps readers from reusing their answers.
+            scene.wait(90).await;
+            scene.expect_object(reader, Seen::Version(1)).await;
+            scene.group.inflict(reader, Fault::Isolate);
+            scene.objects((reader + 1) % 3).write(KEY, Seen::Version(2)).await.expect(200);
+            scene.expect_object(reader, Seen::Unavailable).await;
+        });
+    }
+}
+
+#[test]
+fn the_deletion_of_an_object_fails_until_it_has_a_second_copy() {
+    play(swarm(3, 3), "", async |scene| {
+        scene.put_first_version().await;
+        for member in 1..3 {
+            scene.group.inflict(member, Fault::HungDisk);
+        }
+        for _attempt in 0..2 {
+            assert!(scene.objects(0).write(KEY, Seen::Absent).await.status >= 500);
+        }
+        scene.group.heal().await.unwrap();
+        scene.objects(0).write(KEY, Seen::Absent).await.expect(204);
+        scene.group.host(0).kill();
+        scene.wait(30).await;
+        scene.expect_object(1, Seen::Absent).await;
+    });
+}

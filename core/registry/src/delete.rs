@@ -82,6 +82,14 @@ impl Deleter {
         })
     }
 
+    /// Waits until the deletions in a repository have as many copies as a push.
+    ///
+    /// A deletion itself does not fail for lack of copies, because its repetition would get 404. This is for protocols
+    /// in which a repeated deletion succeeds.
+    pub fn await_copies<'a>(&'a self, repository: &'a RepositoryName) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.fetcher.names.replicated(repository).await.map(drop) })
+    }
+
     /// Deletes the files of deleted images from the storage of the registry that this node replaces.
     pub fn sweep_old_registry(&self) -> BoxFuture<'_, Result<Swept, Error>> {
         Box::pin(async move {

@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use dockless_meta::{NameChange, NodeId};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_overlay::{Claim, Findings, Leasing, Purpose};
+use dockless_overlay::{ANSWERS_REUSED_FOR, Claim, Findings, Leasing, Purpose};
 use dockless_peers::{ChangesQuery, LOOKUP_ANSWER_MAX, Locator, LookupRequest, Peers, Positions};
 use dockless_registry::{Error, Freshness, NamesError, TagAnswers};
 use dockless_runtime::{Lru, UnixTime, Worker};
@@ -248,6 +248,11 @@ impl NameResolver {
             self.look_up_names(LookupRequest::new(repository, Some(names), Purpose::Change)).await;
         if let Some(Reference::Tag(_)) = names.first() {
             Box::pin(self.await_late_holders(repository, names, "&changing", deadline, &mut answers)).await;
+        }
+        // A reader that was not told goes on with its last answer, and does not know that it should doubt it. The
+        // readers of a hot repository are never told: the change waits for their leases afterwards.
+        if !answers.found.is_hot && !answers.found.readers.is_subset(&answers.found.answered) {
+            self.peers.runtime.clock.sleep(ANSWERS_REUSED_FOR).await;
         }
         self.asked.begins_change(repository, names, self.peers.runtime.clock.monotonic());
         let announcement = OwnAnnouncement::new(self.clone(), repository, names, answers.found.answered);

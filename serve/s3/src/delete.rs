@@ -57,6 +57,7 @@ impl Objects {
         };
         let Deleted { marker, version } =
             self.versions.delete_object(&place, &input.key, input.version_id.as_deref(), &only_if).await?;
+        self.store.secure_deletions(&place).await?;
         let output = DeleteObjectOutput {
             delete_marker: marker.then_some(true),
             version_id: version,
@@ -95,6 +96,7 @@ impl Objects {
             }
         });
         let done: Vec<_> = stream::iter(deleting).buffered(AT_ONCE).collect().await;
+        self.store.secure_deletions(&place).await?;
         let keys =
             done.iter().filter(|(_, result)| result.is_ok()).map(|(object, _)| object.key.clone()).collect();
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());

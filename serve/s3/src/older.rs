@@ -257,6 +257,7 @@ impl OlderService {
             self.store.remove(&place, &fragment.digest).await?;
         }
         self.versions.delete_object(&place, path, None, &DeleteIf::default()).await?;
+        self.store.secure_deletions(&place).await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 

@@ -263,4 +263,10 @@ impl ObjectStore {
             Err(error) => Err(of_registry(error)),
         }
     }
+
+    /// Waits until the deletions in a bucket would outlast this machine. An object that is already absent needs this
+    /// too: an earlier attempt may have deleted it only here.
+    pub(crate) async fn secure_deletions(&self, place: &Place) -> S3Result<()> {
+        self.registry.deleter().await_copies(&place.repository).await.map_err(of_registry)
+    }
 }

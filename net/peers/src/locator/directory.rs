@@ -73,7 +73,10 @@ impl Locator {
         };
         listing.holders.retain(|(node, claim)| is_present(node, *claim >= Claim::Replica));
         listing.writers.retain(|node| is_present(node, false));
-        listing.readers.retain(|node| is_present(node, false));
+        // A writer must learn of the readers that it cannot tell, to wait for their answers to expire.
+        if !query.is_change {
+            listing.readers.retain(|node| is_present(node, false));
+        }
         (listing, away)
     }
 
