@@ -1,5 +1,6 @@
 //! An agent follows its cluster and the files with its secrets, and says when it cannot.
 
+use dockless_runtime::Disk as _;
 use dockless_runtime::disk::{RealDisk, read_file};
 use dockless_testkit::machine::{Kind, group_of};
 use dockless_testkit::wait::until;
@@ -108,4 +109,38 @@ async fn an_agent_takes_no_images_and_reports_a_refused_token_and_a_lost_server(
     agent.client().get("/v2/other/manifests/1").send().await.expect(503);
     has_problem(&agent, "source", true).await;
     agent.client().get(&probe).send().await.expect(424);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_outlives_the_certificates_of_its_server() {
+    let (mut server, former) = with_tls(&[]);
+    server.token("create");
+    let image = ImageBuilder::new(1).build();
+    server.client().push_image("app", Some("1"), &image).await;
+    let public_url = format!("https://localhost:{}", server.client().address().port());
+    server.stop();
+    server.set("DOCKLESS_HTTP_PUBLIC_URL", &public_url);
+    server.start();
+    let token = server.ok("cluster token --agent")["join"].as_str().unwrap().to_owned();
+    assert!(token.contains(&format!("@{public_url},")), "the token lacks the public address");
+
+    server.stop();
+    for file in ["authority.pem", "authority.key"] {
+        RealDisk.remove(&server.data().join("keys").join(file)).unwrap();
+    }
+    server.start();
+    assert_ne!(server.ok("status")["trust"]["pem"], former);
+
+    let mut agent = stopped_agent(None, &[]);
+    agent.options.port = Some(dockless_testkit::process::free_port());
+    agent.start();
+    let (without_key, _) = token.rsplit_once(',').unwrap();
+    let with_other_key = format!("{without_key},{}", "ab".repeat(32));
+    agent.run(&["join", &with_other_key]).expect(1).assert_stderr("certificate");
+    agent.run(&["join", &token]).expect(0);
+    until("the agent does not trust the new authority", async || {
+        agent.client().get("/v2/app/manifests/1").send().await.status == 200
+    })
+    .await;
+    pull(&agent.client(), "app", "1", &image).await;
 }

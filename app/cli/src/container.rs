@@ -5,7 +5,7 @@ use std::path::Path;
 use dockless_config as config;
 use dockless_config::container::Container;
 use dockless_config::failure::Failure;
-use dockless_config::join::Role;
+use dockless_config::join::{AgentInvitation, Role};
 use dockless_runtime::disk::RealDisk;
 
 use crate::terminal::output;
@@ -41,20 +41,39 @@ pub(crate) fn note_if_lost(path: &Path) -> Result<(), Failure> {
 /// Asks for an address of the machine, if a join token has only those of the container's own network.
 pub(crate) fn ask_for_address(token: &str) {
     let Ok((settings, environment)) = crate::load(None, toml::Table::new()) else { return };
-    let (section, is_advertised) = match Role::of(token) {
-        Ok(Role::ClusterMember) => ("CLUSTER", !settings.cluster.advertise.is_empty()),
-        _ => ("SWARM", !settings.swarm.advertise.is_empty() || !settings.cluster.advertise.is_empty()),
-    };
     // Pods reach each other on all machines.
     let is_pod = environment.iter().any(|(name, _)| name == "KUBERNETES_SERVICE_HOST");
     let is_private =
         Container::find(&RealDisk, &environment).is_some_and(|container| container.has_private_network());
-    if let Some((_, addresses)) = token.split_once('@').filter(|_| is_private && !is_advertised && !is_pod) {
+    if !is_private || is_pod {
+        return;
+    }
+    let Some((_, addresses)) = token.split_once('@') else { return };
+    let (is_advertised, addresses, options, command) = match Role::of(token) {
+        Ok(Role::Agent) => (
+            settings.http.public_url.is_some() || !settings.tls.domains.is_empty(),
+            AgentInvitation::parse(token).servers.join(","),
+            "-e DOCKLESS_HTTP_PUBLIC_URL=https://ADDRESS:PORT",
+            "cluster token --agent",
+        ),
+        Ok(Role::ClusterMember) => (
+            !settings.cluster.advertise.is_empty(),
+            addresses.to_owned(),
+            "-p 5001:5001 -e DOCKLESS_CLUSTER_ADVERTISE=ADDRESS:5001",
+            "cluster token",
+        ),
+        _ => (
+            !settings.swarm.advertise.is_empty() || !settings.cluster.advertise.is_empty(),
+            addresses.to_owned(),
+            "-p 5001:5001 -e DOCKLESS_SWARM_ADVERTISE=ADDRESS:5001",
+            "swarm token",
+        ),
+    };
+    if !is_advertised {
         output::note(&format!(
             "note: {addresses} is in the network of this container, which other machines usually cannot reach. Start the \
-             container with `--network host`, or with `-p 5001:5001 -e DOCKLESS_{section}_ADVERTISE=ADDRESS:5001` for an \
-             ADDRESS of this machine. `dockless {} token` then prints the right command.",
-            section.to_lowercase()
+             container with `--network host`, or with `{options}` for an ADDRESS of this machine. `dockless {command}` then \
+             prints the right command."
         ));
     }
 }

@@ -49,13 +49,15 @@ impl Role {
     }
 }
 
-/// The parts of an agent's token: `SECRET[@URL,…[,AUTHORITY]]`, where the authority is a certificate in Base64.
+/// The parts of an agent's token: `SECRET[@URL,…[,AUTHORITY[,ISSUER]]]`. The authority is a certificate in Base64, and
+/// the issuer is the public key with which the servers sign later certificates.
 pub struct AgentInvitation<'a> {
     /// With its prefix.
     pub secret: &'a str,
     /// The servers.
     pub servers: Vec<&'a str>,
     authority: Option<&'a str>,
+    issuer: Option<&'a str>,
 }
 
 impl<'a> AgentInvitation<'a> {
@@ -64,13 +66,18 @@ impl<'a> AgentInvitation<'a> {
         let (secret, rest) = last_word(text).split_once('@').unwrap_or((last_word(text), ""));
         let parts = rest.split(',').filter(|part| !part.is_empty());
         let (servers, others): (Vec<_>, Vec<_>) = parts.partition(|part| part.contains("://"));
-        Self { secret, servers, authority: others.first().copied() }
+        Self { secret, servers, authority: others.first().copied(), issuer: others.get(1).copied() }
     }
 
-    /// The token with a server, and with the certificate in PEM that agents must trust there.
-    pub fn write(secret: &str, server: &str, authority: Option<&str>) -> String {
-        let base64 = |pem: &str| pem.lines().filter(|line| !line.starts_with('-')).collect::<String>();
-        format!("{secret}@{server}{}", authority.map(|pem| format!(",{}", base64(pem))).unwrap_or_default())
+    /// The token with servers, and with the certificate in PEM that agents must trust there. Without one, agents use
+    /// plain HTTP or the authorities of their machine, and need no issuer.
+    pub fn write(secret: &str, servers: &[String], authority: Option<&str>, issuer: Option<&str>) -> String {
+        let mut parts = servers.to_vec();
+        if let Some(pem) = authority {
+            parts.push(pem.lines().filter(|line| !line.starts_with('-')).collect());
+            parts.extend(issuer.map(str::to_owned));
+        }
+        format!("{secret}@{}", parts.join(","))
     }
 
     /// The certificate in PEM.
@@ -104,6 +111,11 @@ impl Settings {
         }
     }
 
+    /// The public key of the cluster, if the token of this agent has it.
+    pub fn agent_issuer(&self, disk: &dyn Disk) -> Option<String> {
+        AgentInvitation::parse(&self.agent_token_text(disk)?).issuer.map(str::to_owned)
+    }
+
     /// `None` also for an unreadable file, which the node reports when it starts.
     pub(super) fn agent_token_text(&self, disk: &dyn Disk) -> Option<String> {
         let of_file = || read_text(disk, self.agent.token_file.as_deref()?).ok();
@@ -126,8 +138,10 @@ mod tests {
     #[test]
     fn the_token_of_agents_carries_server_and_authority() {
         let pem = "-----BEGIN CERTIFICATE-----\nAA+/\nBB==\n-----END CERTIFICATE-----\n";
-        let token = AgentInvitation::write("dla1-00", "https://[::1]:5000", Some(pem));
+        let token =
+            AgentInvitation::write("dla1-00", &["https://[::1]:5000".to_owned()], Some(pem), Some("0f"));
         let parsed = AgentInvitation::parse(&token);
+        assert_eq!(parsed.issuer, Some("0f"));
         assert_eq!((parsed.secret, &*parsed.servers), ("dla1-00", &["https://[::1]:5000"][..]));
         assert_eq!(parsed.authority().unwrap().trim(), pem.replace("/\n", "/").trim());
         let bare = AgentInvitation::parse("00\n");

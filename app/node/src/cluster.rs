@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use dockless_api::SwarmAnswer;
 use dockless_cluster::{Cluster, ClusterError};
+use dockless_config::Settings;
 use dockless_config::failure::Failure;
-use dockless_config::{AgentToken, Settings};
 use dockless_oci::error_code::ErrorBody;
 use dockless_oci::{Digest, ErrorCode};
 use dockless_registry::Registry;
 use dockless_registry::access::Access;
+use dockless_rest::agents::AgentTokens;
 use dockless_rest::nodes::{JoinToken, Providers, RemoveNode};
 use dockless_rest::operations::Operation;
 use dockless_rest::route::Route;
@@ -91,7 +92,7 @@ pub(super) async fn finish_uploads(runtime: &Runtime, registry: &Registry, limit
 /// Answers a request of the node's owner below `/admin/v1/cluster`.
 pub(super) async fn administer(
     cluster: &Arc<Cluster>,
-    agents: Option<AgentToken>,
+    agents: Option<AgentTokens>,
     route: &Route,
     body: &[u8],
 ) -> SwarmAnswer {
@@ -140,14 +141,14 @@ pub(super) fn json(response: &impl Serialize) -> SwarmAnswer {
 
 async fn answer(
     cluster: &Arc<Cluster>,
-    agents: Option<AgentToken>,
+    agents: Option<AgentTokens>,
     route: &Route,
     body: &[u8],
 ) -> Result<Option<SwarmAnswer>, ClusterError> {
     Ok(Some(match route.operation {
         Operation::ShowCluster => json(&cluster.status().await),
         Operation::ShowClusterToken => json(&JoinToken { token: cluster.token()?.to_string() }),
-        Operation::ShowAgentToken => json(&JoinToken { token: agents.ok_or(ClusterError::Alone)?.reveal() }),
+        Operation::ShowAgentToken => json(&agents.ok_or(ClusterError::Alone)?),
         Operation::LocateInCluster => {
             let Ok(digest) = Digest::parse(route.part("digest")) else { return Ok(None) };
             json(&Providers { providers: cluster.providers(&digest).await? })

@@ -18,6 +18,7 @@ use http::header::AUTHORIZATION;
 use http::{Request, StatusCode};
 use tokio::sync::Notify;
 
+use super::renewed_certificates::RenewedCertificates;
 use super::{Context, Services, failed};
 
 /// The file with the token, within the data directory.
@@ -51,6 +52,14 @@ pub fn with_joined_token(settings: Settings, disk: &dyn Disk, data: &Path) -> Re
     })
 }
 
+/// How a node would reach its servers as an agent.
+struct NewAgent {
+    servers: Vec<String>,
+    token: AgentToken,
+    ca: Option<Vec<u8>>,
+    renewed: Option<RenewedCertificates>,
+}
+
 /// Takes the tokens of guests and agents.
 pub(super) struct Joining {
     runtime: Runtime,
@@ -77,8 +86,8 @@ impl Joining {
     pub(super) async fn become_cache(self: &Arc<Self>, role: Role, token: String) -> Result<(), Failure> {
         let (this, given) = (self.clone(), token.clone());
         let check = self.runtime.blocking("check a token", move || this.check(role, &given));
-        if let Some((servers, agents)) = check.await.map_err(failed("cannot check the token"))?? {
-            self.try_login(&servers, &agents).await?;
+        if let Some(agent) = check.await.map_err(failed("cannot check the token"))?? {
+            self.try_login(agent).await?;
         }
         self.file
             .save_async(&self.runtime, &token.into_bytes())
@@ -88,8 +97,8 @@ impl Joining {
         Ok(())
     }
 
-    /// Checks that the node could start with the token. Returns the servers and the secret of an agent. Blocks.
-    fn check(&self, role: Role, token: &str) -> Result<Option<(Arc<Servers>, AgentToken)>, Failure> {
+    /// Checks that the node could start with the token. Blocks.
+    fn check(&self, role: Role, token: &str) -> Result<Option<NewAgent>, Failure> {
         let (disk, mut settings) = (&*self.runtime.disk, self.settings.clone());
         let previous = self.check_present_role(role)?;
         if previous.is_some_and(|token| AgentInvitation::parse(&token).servers == settings.agent.servers) {
@@ -99,16 +108,27 @@ impl Joining {
         if cache.agent.servers.is_empty() {
             return Ok(None);
         }
-        let servers =
-            Servers::new(self.runtime.clone(), &cache.agent.servers, cache.agent_ca(disk)?.as_deref());
-        Ok(Some(servers.map_err(failed("the token was cut off or mistyped"))?)
-            .zip(cache.own_agent_token(disk)?))
+        let Some(token) = cache.own_agent_token(disk)? else { return Ok(None) };
+        let ca = cache.agent_ca(disk)?;
+        let renewed = RenewedCertificates::open(&self.runtime, &cache);
+        Ok(Some(NewAgent { servers: cache.agent.servers, token, ca, renewed }))
     }
 
     /// Asks a server whether it accepts the token. It checks agents only on the routes of a repository, which need not exist.
-    async fn try_login(&self, servers: &Servers, agents: &AgentToken) -> Result<(), Failure> {
+    async fn try_login(&self, agent: NewAgent) -> Result<(), Failure> {
+        let NewAgent { servers, token, mut ca, renewed } = agent;
+        if let Some(mut renewed) = renewed {
+            Box::pin(renewed.refresh()).await;
+            ca = renewed.added_to(ca);
+        }
+        let runtime = self.runtime.clone();
+        let open = move || Servers::new(runtime, &servers, ca.as_deref());
+        let servers = self.runtime.blocking("load the certificates", open).await;
+        let servers = servers
+            .map_err(failed("cannot check the token"))?
+            .map_err(failed("the token was cut off or mistyped"))?;
         let request = Request::get("/v2/dockless/join/tags/list?n=1")
-            .header(AUTHORIZATION, format!("Bearer {}", agents.login()))
+            .header(AUTHORIZATION, format!("Bearer {}", token.login()))
             .body(Either::Left(Bytes::new()));
         let asking = servers.forward(request.map_err(failed("cannot ask the cluster"))?);
         let answer = timeout(&*self.runtime.clock, ANSWER_MAX, asking).await;

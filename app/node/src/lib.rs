@@ -36,6 +36,7 @@ mod protection;
 mod read_only_copy;
 mod readable;
 pub mod release;
+mod renewed_certificates;
 pub mod restore;
 mod rollout;
 mod server;

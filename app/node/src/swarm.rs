@@ -259,6 +259,10 @@ impl SwarmApi for Api {
         self.agents.list(token).await
     }
 
+    fn sign_certificates(&self, nonce: &str) -> Option<dockless_rest::agents::SignedCertificates> {
+        self.agents.certificates(nonce)
+    }
+
     fn is_caught_up(&self) -> bool {
         self.swarm.accounts().is_caught_up()
     }
@@ -301,7 +305,8 @@ impl SwarmApi for Api {
         if operation.declaration().path.starts_with("/swarm") {
             return answer(self.swarm.administer(route, body).await);
         }
-        let response = cluster::administer(&self.cluster, self.agents.token(), route, body).await;
+        let agents = if operation == Operation::ShowAgentToken { self.agents.tokens().await } else { None };
+        let response = cluster::administer(&self.cluster, agents, route, body).await;
         if operation == Operation::CreateCluster && !was_joined && self.cluster.is_joined() {
             return self.founded(response).await;
         }

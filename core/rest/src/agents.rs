@@ -4,10 +4,14 @@
 //! from upstream registries.
 
 use dockless_oci::Digest;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The path of the [`ServerList`]. An agent authenticates there with its token.
 pub const SERVERS_PATH: &str = "/agent/v1/servers";
+
+/// The path of the [`SignedCertificates`]. It needs no token, and takes the parameter `nonce`.
+pub const CERTIFICATES_PATH: &str = "/agent/v1/certificates";
 
 /// The path to which an agent or guest posts a list of `CachedContent`, and gets a `PurgeNotice`.
 pub const PURGES_PATH: &str = "/agent/v1/purges";
@@ -39,6 +43,27 @@ pub struct Server {
     pub authority: Option<String>,
     /// The value of the server's setting `swarm.zone`; empty if that is not set.
     pub zone: String,
+    /// The address for the token of agents. 0.4.0 does not send it.
+    #[serde(default)]
+    pub advertised: Option<String>,
+}
+
+/// The present certificates of a server, for an agent that knows only the key of its cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SignedCertificates {
+    /// The certificates, in PEM format.
+    pub pem: String,
+    /// The cluster's signature of them and of the agent's nonce.
+    pub signature: String,
+}
+
+/// What agents join with.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AgentTokens {
+    /// The secret alone, for agents that have `agent.servers`.
+    pub token: String,
+    /// The secret with the addresses of servers, and with the keys that identify them.
+    pub join: Option<String>,
 }
 
 /// What an agent knows about a tag or digest of a mirrored repository, above all whether it is public. Another agent

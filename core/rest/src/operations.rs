@@ -20,7 +20,7 @@ use crate::declaration::Requirement::{
 };
 use crate::declaration::{NoBody, Parameter, Untyped, flag, text};
 use crate::{
-    accounts, activity, bin, guests, images, node, nodes, prefetch, replication, repositories, scans,
+    accounts, activity, agents, bin, guests, images, node, nodes, prefetch, replication, repositories, scans,
     settings, storage, volumes,
 };
 
@@ -573,7 +573,7 @@ operations! {
 
     /// Show the token for agents
     ShowAgentToken() = Get "/cluster/agent-token", Operator;
-        NoBody => nodes::JoinToken;
+        NoBody => agents::AgentTokens;
 
     /// Replace the secret of the cluster
     RotateCluster() = Post "/cluster/rotate", Operator;

@@ -5,6 +5,7 @@
 //! key. So a guest can recognise members, but cannot pose as a member. It can also verify a [`Permit`], with which a
 //! member allows a guest to receive a blob from other guests.
 
+mod certificates;
 mod handshake;
 mod permit;
 
@@ -13,6 +14,7 @@ use std::str::FromStr;
 
 use dockless_meta::NodeId;
 
+pub use self::certificates::has_signed_certificates;
 pub(crate) use self::handshake::GuestAcceptor;
 pub use self::handshake::GuestStream;
 pub use self::permit::Permit;

@@ -37,7 +37,7 @@ pub use bootstrap::Unreached;
 pub use channel::{Accepted, SecureChannel};
 pub use discovery::Discovery;
 pub use error::StartError;
-pub use guest::{GuestStream, GuestToken, Issuer, Permit};
+pub use guest::{GuestStream, GuestToken, Issuer, Permit, has_signed_certificates};
 pub use identity::{NodeKey, position_of, position_of_node, verify};
 pub use member::{Contact, Member};
 pub use protocol::{Incompatible, PREVIOUS_RELEASE, Protocol};

@@ -73,6 +73,9 @@ pub trait SwarmApi: Send + Sync {
     /// The id of this node, and the servers of its cluster for an agent with this bearer token.
     async fn list_servers(&self, token: Option<&str>) -> (String, SwarmAnswer);
 
+    /// The node's certificates for the agent that has sent `nonce`; `None` without TLS or without a cluster.
+    fn sign_certificates(&self, nonce: &str) -> Option<dockless_rest::agents::SignedCertificates>;
+
     /// Whether the node has the latest accounts and settings of its swarm, as far as it can know.
     fn is_caught_up(&self) -> bool;
 

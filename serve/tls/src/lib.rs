@@ -238,6 +238,17 @@ impl Certificates {
         Trust { domains: self.served.domains().iter().map(Domain::status).collect(), ..trust }
     }
 
+    /// The certificate of `tls.certificate` in PEM, with the host names and addresses for which it is valid.
+    #[must_use]
+    pub fn given_leaf(&self) -> Option<(String, Vec<String>)> {
+        let current = self.served.current.read();
+        if current.trust.own {
+            return None;
+        }
+        let own = current.key.cert.first()?;
+        Some((certificate_pem(own), leaf::names_of(&given::parse(own)?)))
+    }
+
     /// Whether a client that asks for this host gets a certificate of the node's own CA.
     #[must_use]
     pub fn is_own_for(&self, host: &str) -> bool {

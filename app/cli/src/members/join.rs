@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use dockless_config::failure::{Exit, Failure};
-use dockless_config::join::{AgentInvitation, Role};
+use dockless_config::join::Role;
+use dockless_rest::agents::AgentTokens;
 use dockless_rest::guests::GuestStatus;
-use dockless_rest::node::{Status, Trust};
-use dockless_rest::nodes::{ClusterStatus, JoinToken, SwarmStatus};
+use dockless_rest::node::Status;
+use dockless_rest::nodes::{JoinToken, SwarmStatus};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
@@ -128,59 +129,12 @@ pub(super) async fn print_command_for_agents(
     node: &NodeArgs,
     client: &mut AdminClient,
 ) -> Result<(), Failure> {
-    let secret: JoinToken = client.ask(op::ShowAgentToken::at()).await?;
-    let (status, cluster): (Status, ClusterStatus) =
-        (client.ask(op::ShowStatus::at()).await?, client.ask(op::ShowCluster::at()).await?);
-    let trust: Option<Trust> = client.ask_optional(op::ShowTrust::at()).await?;
-    let own = cluster.members.iter().find(|member| member.own).and_then(|member| member.addresses.first());
-    let token = server_url(&status.listeners, &status.names, own.map(String::as_str)).map(|server| {
-        let authority = trust.filter(|_| server.starts_with("https:")).map(|trust| trust.pem);
-        AgentInvitation::write(&secret.token, &server, authority.as_deref())
-    });
+    let tokens: AgentTokens = client.ask(op::ShowAgentToken::at()).await?;
     if node.json {
-        return output::json(&serde_json::json!({ "token": secret.token, "join": token }));
+        return output::json(&tokens);
     }
-    match token {
+    match tokens.join {
         Some(token) if std::io::stdout().is_terminal() => print_command(node, &JoinToken { token }),
-        _ => output::line(&secret.token),
-    }
-}
-
-/// Where other machines reach a node: by a declared name, or else at a listener. `own` is its address in the cluster.
-fn server_url(listeners: &[String], names: &[String], own: Option<&str>) -> Option<String> {
-    let listeners = listeners.iter().filter_map(|url| {
-        let (scheme, address) = url.split_once("://")?;
-        Some((scheme, address.rsplit_once(':')?))
-    });
-    let (scheme, (host, port)) =
-        listeners.min_by_key(|(_, (host, _))| matches!(*host, "127.0.0.1" | "[::1]"))?;
-    if let Some((name, declared)) = names.first().and_then(|name| name.rsplit_once(':')) {
-        let scheme = match declared {
-            "80" => "http",
-            _ if declared == port => scheme,
-            _ => "https",
-        };
-        return Some(format!("{scheme}://{name}:{declared}"));
-    }
-    let host = if matches!(host, "0.0.0.0" | "[::]") { own?.rsplit_once(':')?.0 } else { host };
-    Some(format!("{scheme}://{host}:{port}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn agents_get_an_address_that_other_machines_reach() {
-        let url = |listeners: &str, names: &str| {
-            let [listeners, names] =
-                [listeners, names].map(|text| Vec::from_iter(text.split_whitespace().map(str::to_owned)));
-            server_url(&listeners, &names, Some("a.lan:5001"))
-        };
-        assert_eq!(url("unix:/a http://127.0.0.1:1 https://0.0.0.0:5000", "").unwrap(), "https://a.lan:5000");
-        assert_eq!(url("https://192.0.2.1:5000", "").unwrap(), "https://192.0.2.1:5000");
-        assert_eq!(url("http://127.0.0.1:5000", "proxy.lan:443").unwrap(), "https://proxy.lan:443");
-        assert_eq!(url("http://[::]:5000", "r.lan:5000").unwrap(), "http://r.lan:5000");
-        assert_eq!(url("unix:/a", ""), None);
+        _ => output::line(&tokens.token),
     }
 }

@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use super::hosts::MachineHosts;
 use super::upstreams::Upstreams;
 use crate::Context;
+use crate::renewed_certificates::RenewedCertificates;
 
 /// How often files are read, and failing servers are asked.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -100,15 +101,28 @@ async fn read<T: Send + 'static>(
 async fn follow(runtime: Runtime, settings: Arc<Settings>, mut follower: Follower) {
     let mut worker = Worker::every(&runtime, "following the cluster", CHECK_EVERY).reporting(&NOT_RELOADED);
     let (of_token, mut due) = (runtime.reporter(), Duration::ZERO);
+    let open = |settings: &Settings, runtime: &Runtime| Ok(RenewedCertificates::open(runtime, settings));
+    let mut renewed = read(&runtime, &settings, open).await.ok().flatten();
     while worker.next_round().await {
-        if settings.agent.ca.is_some() {
+        let is_due = follower.is_failing() || runtime.clock.monotonic() >= due;
+        let is_first = due == Duration::ZERO;
+        if (is_first || follower.is_failing())
+            && let Some(renewed) = &mut renewed
+        {
+            Box::pin(renewed.refresh()).await;
+        }
+        if settings.agent.ca.is_some() || renewed.is_some() {
             let ca =
                 read(&runtime, &settings, |settings, runtime| Ok(settings.agent_ca(&*runtime.disk)?)).await;
-            let reloaded =
-                ca.and_then(|ca| follower.set_ca(ca).map_err(|error| format!("`agent.ca`: {error}")));
+            let reloaded = ca.and_then(|mut ca| {
+                if let Some(renewed) = &renewed {
+                    ca = renewed.added_to(ca);
+                }
+                follower.set_ca(ca).map_err(|error| format!("`agent.ca`: {error}"))
+            });
             worker.record(&reloaded);
         }
-        if follower.is_failing() || runtime.clock.monotonic() >= due {
+        if is_due {
             let following = Box::pin(follower.look()).await;
             if following != Following::Unanswered {
                 let is_refused = following == Following::Refused;

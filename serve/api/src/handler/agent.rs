@@ -20,7 +20,7 @@ use dockless_rest::agents::SERVER_HEADER;
 use dockless_runtime::Clock;
 use dockless_v2 as v2;
 use http::request::Parts;
-use http::{HeaderName, HeaderValue, Version, header};
+use http::{HeaderName, HeaderValue, StatusCode, Version, header};
 use parking_lot::Mutex;
 
 use super::{Answer, Handler, Incoming, head, loopback};
@@ -156,6 +156,15 @@ impl Handler {
         let mut response = reply::json(status, body);
         reply::set(response.headers_mut(), HeaderName::from_static(SERVER_HEADER), &id);
         Ok(response)
+    }
+
+    /// Tells everybody the certificates of this server, with the signature of its cluster.
+    pub(super) fn sign_certificates(&self, query: &Query, request: Incoming<'_>) -> Answer {
+        request.record.route = "health";
+        let nonce = query.get("nonce").unwrap_or_default();
+        let signed = self.swarm.as_ref().and_then(|swarm| swarm.api.sign_certificates(nonce));
+        let body = serde_json::to_vec(&signed.ok_or_else(ApiError::no_such_endpoint)?);
+        Ok(reply::json(StatusCode::OK, body.map_err(|error| ApiError::internal(&error.to_string()))?))
     }
 
     /// Whether an agent of this node asks for images on its own behalf. It may only pull them, and no bucket or volume.
