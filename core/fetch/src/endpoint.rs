@@ -59,7 +59,7 @@ pub enum Permission {
     Delete,
 }
 
-/// The `User-Agent` of replication rules. Their requests do not count as pulls.
+/// The `User-Agent` of replication rules and prefetches. Their requests do not count as pulls.
 pub const REPLICATION_AGENT: &str = "dockless-replication";
 
 /// A response header that marks an answer which the node could not confirm with other nodes or with the upstream

@@ -121,6 +121,7 @@ impl Mirror {
         self: &Arc<Self>,
         repository: &RepositoryName,
         tag: &Tag,
+        is_prefetch: bool,
     ) -> Result<Freshness, Error> {
         let reference = Reference::Tag(tag.clone());
         let key = LookupKey::manifest(&RequestContext::anonymous(repository), &reference);
@@ -132,7 +133,7 @@ impl Mirror {
         if let Some(outcome) = known.filter(|outcome| *outcome != Outcome::Current || has_copy) {
             return outcome.freshness();
         }
-        let mut checking = self.clone().shared_check(key, tag.clone());
+        let mut checking = self.clone().shared_check(key, tag.clone(), is_prefetch);
         let is_down = || {
             let upstream = self.fetcher.sources.upstream_of(repository);
             upstream.is_some_and(|tracked| tracked.health.lock().failures() > 0)
@@ -154,15 +155,21 @@ impl Mirror {
     }
 
     /// Checks a tag. Concurrent requests for the tag share one check.
-    fn shared_check(self: Arc<Self>, key: LookupKey, tag: Tag) -> BoxFuture<'static, Result<Outcome, Error>> {
+    fn shared_check(
+        self: Arc<Self>,
+        key: LookupKey,
+        tag: Tag,
+        is_prefetch: bool,
+    ) -> BoxFuture<'static, Result<Outcome, Error>> {
         Box::pin(async move {
             let clock = &self.fetcher.local.runtime.clock;
             let begin = || {
                 let this = self.clone();
-                let repository = key.context.repository.clone();
+                let context =
+                    RequestContext { is_prefetch, ..RequestContext::by_owner(&key.context.repository) };
                 let tag = tag.clone();
                 let began = clock.monotonic();
-                Box::pin(async move { Ok((this.check_tag(&repository, &tag).await, began)) }) as _
+                Box::pin(async move { Ok((this.check_tag(&context, &tag).await, began)) }) as _
             };
             let arrived = clock.monotonic();
             let is_shared_by_users = true;
@@ -241,7 +248,8 @@ impl Mirror {
     }
 
     /// Asks the upstream registry for the manifest of a tag, and stores the result.
-    async fn check_tag(self: &Arc<Self>, repository: &RepositoryName, tag: &Tag) -> Outcome {
+    async fn check_tag(self: &Arc<Self>, context: &RequestContext, tag: &Tag) -> Outcome {
+        let repository = &context.repository;
         let clock = &*self.fetcher.local.runtime.clock;
         let began = clock.monotonic();
         let Some(tracked) = self.fetcher.sources.upstream_of(repository) else { return Outcome::Current };
@@ -253,7 +261,7 @@ impl Mirror {
         }
         let has_copy =
             self.fetcher.local.view().is_ok_and(|view| matches!(view.tag(repository, tag), Ok(Some(_))));
-        let answer = match upstream.resolve(repository, tag).await {
+        let answer = match upstream.resolve(context, tag).await {
             Ok(None) if has_copy => upstream.confirm_deletion(repository, tag).await.map(|()| None),
             answer => answer,
         };
@@ -263,7 +271,7 @@ impl Mirror {
         let (outcome, valid_for) = match answer {
             Ok(Some(digest)) => {
                 tracked.answered(took, "yes");
-                match self.update_tag(repository, tag, digest).await {
+                match self.update_tag(context, tag, digest).await {
                     Ok(Outcome::Current) => (Outcome::Current, upstream.fresh_for()),
                     Ok(outcome) => (outcome, MOVING_HOLDS.min(upstream.fresh_for())),
                     Err(error) => {
@@ -305,13 +313,12 @@ impl Mirror {
     /// incomplete one, starts a handover instead.
     async fn update_tag(
         self: &Arc<Self>,
-        repository: &RepositoryName,
+        context: &RequestContext,
         tag: &Tag,
         digest: Digest,
     ) -> Result<Outcome, Error> {
-        self.fetcher
-            .find_manifest(&RequestContext::by_owner(repository), &Reference::Digest(digest.clone()))
-            .await?;
+        let repository = &context.repository;
+        self.fetcher.find_manifest(context, &Reference::Digest(digest.clone())).await?;
         let previous = self.fetcher.local.view()?.tag(repository, tag)?;
         if let Some(previous) = previous.filter(|previous| *previous != digest)
             && let Some(handover) = self.plan_handover(repository, tag, previous, &digest).await?

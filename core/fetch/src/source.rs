@@ -33,13 +33,21 @@ pub struct RequestContext {
     pub host: Option<Box<str>>,
     /// The user.
     pub principal: Principal,
+    /// Whether no client has asked. An upstream registry should then not count the request as a pull.
+    pub is_prefetch: bool,
 }
 
 impl RequestContext {
     /// A request by an anonymous user.
     #[must_use]
     pub fn anonymous(repository: &RepositoryName) -> Self {
-        Self { repository: repository.clone(), namespace: None, host: None, principal: Principal::Anonymous }
+        Self {
+            repository: repository.clone(),
+            namespace: None,
+            host: None,
+            principal: Principal::Anonymous,
+            is_prefetch: false,
+        }
     }
 
     /// A request by the owner of the node.
@@ -478,7 +486,7 @@ pub trait Upstream: Send + Sync {
     ) -> Result<Vec<Digest>, SourceError>;
 
     /// The current digest of a tag; `None` if the tag does not exist. Does not count as a download.
-    async fn resolve(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, SourceError>;
+    async fn resolve(&self, context: &RequestContext, tag: &Tag) -> Result<Option<Digest>, SourceError>;
 
     /// Makes sure that a tag which was not found is gone, before its copy is deleted.
     ///

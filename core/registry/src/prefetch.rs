@@ -178,8 +178,12 @@ impl Prefetcher {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<(Manifest, Option<Doubt>), Error> {
-        let read = |_| self.reader.use_manifest(context, reference);
-        self.contents.lookup(&context.repository, reference, TagUse::Write, read).await?.found()
+        let read = |_| self.use_manifest(context, reference);
+        self.contents.lookup(&context.repository, reference, TagUse::Prefetch, read).await?.found()
+    }
+
+    async fn use_manifest(&self, context: &RequestContext, reference: &Reference) -> Result<Manifest, Error> {
+        self.reader.use_manifest(&RequestContext { is_prefetch: true, ..context.clone() }, reference).await
     }
 
     /// Fetches a manifest, and adds its blobs to `found`. Also queues the index entries and referrers that are needed.
@@ -191,7 +195,7 @@ impl Prefetcher {
         found: &mut Found,
     ) -> Result<(), Error> {
         let repository = &context.repository;
-        let manifest = self.reader.use_manifest(context, &Reference::Digest(digest.clone())).await?;
+        let manifest = self.use_manifest(context, &Reference::Digest(digest.clone())).await?;
         let parsed = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type))
             .map_err(|error| Error::ManifestInvalid(error.to_string()))?;
         let index: Index = serde_json::from_slice(&manifest.bytes).unwrap_or_default();

@@ -90,6 +90,7 @@ impl Call<'_> {
             namespace: namespace.map(Into::into),
             host: self.host.map(Into::into),
             principal: self.caller.principal(),
+            is_prefetch: false,
         }
     }
 

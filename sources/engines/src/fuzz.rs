@@ -58,8 +58,13 @@ pub fn name(bytes: &[u8]) {
     let Some(name) = std::str::from_utf8(bytes).ok().and_then(EngineName::parse) else { return };
     for local in [false, true] {
         let Some(repository) = listed(&name.repository, local) else { continue };
-        let context =
-            RequestContext { repository, namespace: None, host: None, principal: Principal::Anonymous };
+        let context = RequestContext {
+            repository,
+            namespace: None,
+            host: None,
+            principal: Principal::Anonymous,
+            is_prefetch: false,
+        };
         assert!(candidates(&context, local).contains(&name.repository));
     }
 }

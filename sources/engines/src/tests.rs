@@ -96,6 +96,7 @@ fn context(repository: &str) -> RequestContext {
         namespace: None,
         host: None,
         principal: Principal::Anonymous,
+        is_prefetch: false,
     }
 }
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_fetch::{
-    Attempts, BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, PartRequest, RequestContext,
-    Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob, UNVERIFIED_HEADER,
-    UpstreamName,
+    Attempts, BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, PartRequest, REPLICATION_AGENT,
+    RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob,
+    UNVERIFIED_HEADER, UpstreamName,
 };
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
@@ -253,7 +253,7 @@ impl UpstreamRegistry {
         if answer.is_none()
             && let Ok(tag) = Tag::parse(&format!("{}-{}", subject.algorithm(), subject.hex()))
         {
-            answer = self.get_manifest(repository, &Reference::Tag(tag)).await?;
+            answer = self.get_manifest(&RequestContext::anonymous(repository), &Reference::Tag(tag)).await?;
         }
         let Some(answer) = answer else { return Ok(Bytes::new()) };
         if next_page(answer.headers()).is_some() {
@@ -294,11 +294,21 @@ impl UpstreamRegistry {
 
     async fn get_manifest(
         &self,
-        repository: &RepositoryName,
+        context: &RequestContext,
         reference: &Reference,
     ) -> Result<Option<Response>, SourceError> {
-        let Some(repository) = self.remote_name(repository) else { return Ok(None) };
-        self.client.send(manifest_request(Method::GET, &repository, &format!("manifests/{reference}"))).await
+        let Some(repository) = self.remote_name(&context.repository) else { return Ok(None) };
+        let rest = format!("manifests/{reference}");
+        let mut request = manifest_request(Method::GET, &repository, &rest);
+        mark_prefetch(&mut request, context);
+        self.client.send(request).await
+    }
+}
+
+/// Keeps a Dockless from counting a prefetch as a pull, which would renew every tag for its retention rules.
+fn mark_prefetch(request: &mut Request<'_>, context: &RequestContext) {
+    if context.is_prefetch {
+        request.headers.insert(header::USER_AGENT, HeaderValue::from_static(REPLICATION_AGENT));
     }
 }
 
@@ -396,7 +406,8 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
         Ok(referrers.unwrap_or_default().into_iter().map(|referrer| referrer.digest).collect())
     }
 
-    async fn resolve(&self, repository: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, SourceError> {
+    async fn resolve(&self, context: &RequestContext, tag: &Tag) -> Result<Option<Digest>, SourceError> {
+        let repository = &context.repository;
         if let Some(digest) = self.take_checked(repository, tag) {
             return Ok(Some(digest));
         }
@@ -404,6 +415,7 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
         let Some(there) = self.remote_name(repository) else { return Ok(None) };
         let rest = format!("manifests/{tag}");
         let mut request = manifest_request(Method::HEAD, &there, &rest);
+        mark_prefetch(&mut request, context);
         // This request stands for a pull, so the trust policy must apply even if the login may push.
         request.headers.insert(UNVERIFIED_HEADER, HeaderValue::from_static("false"));
         let answer = self.client.exchange(&request).await?;
@@ -421,7 +433,7 @@ impl dockless_fetch::Upstream for UpstreamRegistry {
             return Ok(Some(digest));
         }
         // Some registries return the digest only with the manifest.
-        let manifest = self.manifest(&RequestContext::anonymous(repository), &reference).await?;
+        let manifest = self.manifest(context, &reference).await?;
         Ok(manifest.map(|manifest| manifest.digest))
     }
 
@@ -503,7 +515,7 @@ impl Source for UpstreamRegistry {
         context: &RequestContext,
         reference: &Reference,
     ) -> Result<Option<Manifest>, SourceError> {
-        let Some(answer) = self.get_manifest(&context.repository, reference).await? else {
+        let Some(answer) = self.get_manifest(context, reference).await? else {
             return Ok(None);
         };
         let media_type = answer.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());

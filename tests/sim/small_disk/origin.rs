@@ -167,7 +167,7 @@ impl Upstream for Origin {
         Ok(Vec::new())
     }
 
-    async fn resolve(&self, _: &RepositoryName, tag: &Tag) -> Result<Option<Digest>, SourceError> {
+    async fn resolve(&self, _: &RequestContext, tag: &Tag) -> Result<Option<Digest>, SourceError> {
         Ok(digest_of(tag))
     }
 

@@ -35,6 +35,8 @@ pub enum TagUse {
     /// It reads an object or a list of files, and sees no mark. Unlike an image, a record can be replaced while a
     /// member is away that had begun to change it.
     Record,
+    /// As [`TagUse::Write`], but no client has asked, so it is no pull at an upstream registry.
+    Prefetch,
     /// It describes what this registry has, so no upstream registry is asked.
     Report,
 }
@@ -144,7 +146,7 @@ fn decide(evidence: &Evidence, tag_use: TagUse, goes_on_alone: bool) -> Step {
         match tag_use {
             TagUse::Pull if superseded.is_overdue => return Step::ReadPrevious(superseded.previous.clone()),
             TagUse::Pull => return Step::Wait(why),
-            TagUse::Write | TagUse::Unmarked => return Step::Refuse(why),
+            TagUse::Write | TagUse::Prefetch | TagUse::Unmarked => return Step::Refuse(why),
             TagUse::Record | TagUse::Report => {}
         }
     }
@@ -241,8 +243,10 @@ impl Contents {
     ) -> Result<Evidence, Error> {
         let answers = self.fetcher.names.look_up_tag(repository, tag).await;
         if self.fetcher.sources.is_mirrored(repository) {
+            let is_prefetch = tag_use == TagUse::Prefetch;
             let is_stale = tag_use != TagUse::Report
-                && Box::pin(self.reader.mirror.refresh_tag(repository, tag)).await? == Freshness::Stale;
+                && Box::pin(self.reader.mirror.refresh_tag(repository, tag, is_prefetch)).await?
+                    == Freshness::Stale;
             return Ok(Evidence { doubt: is_stale.then_some(Doubt::Upstream), ..Evidence::default() });
         }
         // A request for an object makes several lookups, and has caught up once before them.

@@ -37,12 +37,7 @@ type Running = BoxFuture<'static, ()>;
 
 impl Subject {
     fn context(&self, offer: &Offer) -> RequestContext {
-        RequestContext {
-            repository: offer.repository.clone(),
-            namespace: None,
-            host: None,
-            principal: self.principal.clone(),
-        }
+        RequestContext { principal: self.principal.clone(), ..RequestContext::anonymous(&offer.repository) }
     }
 
     async fn check_manifest(&self, offer: &Offer, reference: Reference, expected: &Digest) {

@@ -12,6 +12,7 @@ fn context(repository: &str, namespace: Option<&str>) -> RequestContext {
         namespace: namespace.map(Into::into),
         host: None,
         principal: Principal::Anonymous,
+        is_prefetch: false,
     }
 }
 
