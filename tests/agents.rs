@@ -3,6 +3,7 @@
 mod following;
 mod machines;
 mod mirroring;
+mod sites;
 
 use dockless_oci::hex;
 use dockless_testkit::client::parameter;

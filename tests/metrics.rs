@@ -81,6 +81,11 @@ async fn every_metric_of_the_dashboard_and_the_alerts_moves() {
         unmoved.wait_for(start, &reader).await;
     }
 
+    // A site that has no list of tags yet.
+    let report = r#"{"id": "1", "name": "site", "subscription": {"patterns": ["none/**"], "tags": 0, "lacking": 0, "lacking_tags": []}}"#;
+    reader.post("/agent/v1/report").body(report).send().await.expect(200);
+    unmoved.wait_for("dockless_sites_", &reader).await;
+
     // The same node, with a name for which it gets no certificate.
     let plain = Process::start(&Options::default());
     unmoved.scrape(&plain.client()).await;

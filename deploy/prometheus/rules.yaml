@@ -80,6 +80,14 @@ groups:
           summary: "{{ $value }} repositories of {{ $labels.instance }} lack replicas"
           description: "Switch no member off. `dockless swarm status` names them and the cause."
 
+      - alert: DocklessSiteIncomplete
+        expr: dockless_sites_incomplete > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} sites lack images of their subscription, as {{ $labels.instance }} sees it"
+          description: "`dockless status` names the sites, their last contact and the tags."
+
       - alert: DocklessClusterNotWritable
         expr: dockless_cluster_writable == 0
         for: 1m

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use dockless_oci::hex;
 use dockless_registry::access::Pattern;
+use dockless_registry::{ImagePattern, ImagePatternError};
+use dockless_rest::caches::PATTERNS_MAX;
 use dockless_runtime::Disk;
 use dockless_transport::{GuestToken, Secret as SharedSecret};
 use dockless_upstream::{CLUSTER, Servers};
@@ -17,6 +19,17 @@ use super::settings::Settings;
 
 /// The prefix of agent tokens.
 const PREFIX: &str = "dla1-";
+
+/// The prefix of the tokens of users and robots.
+const USER_TOKEN_PREFIX: &str = "dockless_";
+
+/// Parses a pattern of `agent.keep`. Without a tag it matches all.
+///
+/// # Errors
+/// It is invalid.
+pub fn kept_pattern(text: &str) -> Result<ImagePattern, ImagePatternError> {
+    if text.contains(':') { text.parse() } else { format!("{text}:*").parse() }
+}
 
 /// A cache on each machine, in front of a cluster and of mirrored registries; see `docs/guides/agents.md`. A node is an agent
 /// if it has `agent.token` or `agent.token_file`.
@@ -45,6 +58,12 @@ pub struct Agent {
     #[schemars(with = "Vec<String>")]
     #[serde(deserialize_with = "super::patterns::repositories")]
     pub imported: Vec<Pattern>,
+    /// Images of the registry that this agent or guest fetches as they are pushed, with their referrers, and never
+    /// evicts: `prod/**` for all tags of these repositories, or `prod/**:v*`. Also `--keep`.
+    #[serde(deserialize_with = "super::patterns::texts")]
+    pub keep: Vec<String>,
+    /// The token of a user or robot with which a guest fetches the private images of `agent.keep`. Also `--pull-token`.
+    pub pull_token: Option<Secret>,
     /// Set for an agent that configures containerd.
     #[serde(skip)]
     pub containerd_hosts: Option<HostsDirectory>,
@@ -144,6 +163,36 @@ impl Agent {
         token.map(|token| token.reveal().parse()).transpose().map_err(invalid)
     }
 
+    /// The `Authorization` with which a guest fetches the images of `agent.keep`.
+    pub fn pull_authorization(&self) -> Option<String> {
+        self.pull_token.as_ref().map(|token| format!("Bearer {}", token.reveal().trim()))
+    }
+
+    /// Validates `agent.keep` and `agent.pull_token`.
+    fn check_subscription(&self, has_cluster: bool) -> Result<(), String> {
+        if !self.keep.is_empty() && !has_cluster {
+            return Err(
+                "`agent.keep` names images of a cluster, and this agent has none: use `sync`".to_owned()
+            );
+        }
+        if self.keep.len() > PATTERNS_MAX {
+            return Err(format!("`agent.keep` has more than {PATTERNS_MAX} patterns: join some with `*`"));
+        }
+        for pattern in &self.keep {
+            kept_pattern(pattern).map_err(|error| format!("`agent.keep`: {error}"))?;
+        }
+        let Some(token) = &self.pull_token else { return Ok(()) };
+        if !self.is_guest() {
+            return Err("an agent may pull every image: remove `agent.pull_token`".to_owned());
+        }
+        let token = token.reveal().trim();
+        if !token.starts_with(USER_TOKEN_PREFIX) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err("`agent.pull_token` is no token of a user or robot: `dockless token add` prints one"
+                .to_owned());
+        }
+        Ok(())
+    }
+
     /// The file with the token of this agent or guest, if it has one.
     pub fn file_of_token(&self) -> Option<&Path> {
         self.token_file.as_deref().or(self.guest_token_file.as_deref())
@@ -201,6 +250,7 @@ impl Agent {
                  or only `upstream` for a mirror".to_owned(),
             );
         }
+        agent.check_subscription(has_cluster).map_err(ConfigError::Contradiction)?;
         if settings.upstream.iter().any(|upstream| upstream.address.0.name() == CLUSTER) {
             return contradiction(format!(
                 "on an agent, `{CLUSTER}` is the name of its cluster: rename the upstream"

@@ -31,6 +31,7 @@ use self::hosts::MachineHosts;
 use self::purges::PurgeFollower;
 use self::upstreams::Upstreams;
 use super::Context;
+use super::sites::Reporting;
 
 /// The file of an agent in its data directory.
 pub const FILE: &str = "agent.json";
@@ -44,6 +45,8 @@ const ENGINE_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// The parts of a node that is an agent or a guest.
 pub(super) struct AgentParts {
     pub(super) agent: Arc<Agent>,
+    /// `None` without a cluster.
+    pub(super) reporting: Option<Arc<Reporting>>,
     registries: Arc<AgentRegistries>,
     /// Until it runs.
     follower: Mutex<Option<Follower>>,
@@ -107,6 +110,12 @@ impl AgentParts {
         if let Some(servers) = &servers {
             servers.set_zone(&settings.swarm.zone);
         }
+        let reporting = match &servers {
+            Some(servers) => {
+                Some(Reporting::open(context, servers.clone(), members.clone(), own_login.clone()).await?)
+            }
+            None => None,
+        };
         let upstreams =
             Arc::new(Upstreams::new(runtime.clone(), metrics, via, cluster.map(|source| source as _)));
         let of_machine = MachineHosts::read(&*runtime.disk, agent.containerd_hosts.as_ref());
@@ -127,7 +136,7 @@ impl AgentParts {
         let token = if agent.is_guest() { None } else { settings.own_agent_token(&*runtime.disk)? };
         let salt = token.map(|token| token.login_salt());
         let agent = Agent::open(runtime.clone(), registries.clone(), data.join(FILE), salt).await;
-        Ok(Some(Self { agent, registries, follower: follower.into(), login: own_login }))
+        Ok(Some(Self { agent, reporting, registries, follower: follower.into(), login: own_login }))
     }
 
     /// The sources of its registry.
@@ -138,12 +147,18 @@ impl AgentParts {
     /// Connects it with the registry that has its sources, before clients ask.
     pub(super) fn attach(&self, registry: &Registry) {
         self.registries.upstreams.attach(registry);
+        if let Some(reporting) = &self.reporting {
+            reporting.attach(registry);
+        }
     }
 
     /// Starts its work in the background.
     pub(super) fn start(&self, context: &Context<'_>, registry: &Registry, engines: &[Arc<Engine>]) {
         let AgentRegistries { upstreams, swarm, .. } = &*self.registries;
         self.registries.engines.get_or_init(|| engines.to_vec());
+        if let Some(reporting) = &self.reporting {
+            reporting.start(registry);
+        }
         upkeep::start(context, upstreams.clone(), swarm.clone(), self.follower.lock().take());
         if self.registries.has_cluster() {
             let purges = PurgeFollower::new(self.agent.clone(), registry.clone(), self.login.clone());

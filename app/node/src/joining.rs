@@ -11,11 +11,13 @@ use dockless_config::join::{AgentInvitation, Role};
 use dockless_config::{AgentToken, Settings};
 use dockless_meta::Ledger as _;
 use dockless_registry::access::Access;
+use dockless_rest::nodes::Join;
 use dockless_runtime::{Disk, Runtime, StateFile, timeout};
 use dockless_upstream::Servers;
 use futures_util::future::Either;
 use http::header::AUTHORIZATION;
 use http::{Request, StatusCode};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::renewed_certificates::RenewedCertificates;
@@ -23,6 +25,9 @@ use super::{Context, Services, failed};
 
 /// The file with the token, within the data directory.
 const FILE: &str = "swarm/cache-token";
+
+/// The file with the [`Subscribed`] tags.
+const SUBSCRIPTION_FILE: &str = "swarm/cache-subscription";
 
 /// The token of an agent contains a certificate.
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -34,11 +39,29 @@ fn token_file(data: &Path) -> StateFile<Vec<u8>> {
     StateFile::bytes(data.join(FILE), FILE_BYTES_MAX).creating_directory()
 }
 
+/// What `dockless join` has set of `agent.keep` and `agent.pull_token`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Subscribed {
+    keep: Vec<String>,
+    pull_token: Option<String>,
+}
+
+impl Subscribed {
+    fn file(data: &Path) -> StateFile<Self> {
+        StateFile::json(data.join(SUBSCRIPTION_FILE), FILE_BYTES_MAX).creating_directory()
+    }
+
+    fn apply(self, settings: &mut Settings) {
+        settings.agent.keep = self.keep;
+        settings.agent.pull_token = self.pull_token.map(Into::into);
+    }
+}
+
 /// The configuration with the token that `dockless join` has given the node, unless it has one of its own. Blocks.
 ///
 /// # Errors
 /// The token cannot be read, or contradicts the configuration.
-pub fn with_joined_token(settings: Settings, disk: &dyn Disk, data: &Path) -> Result<Settings, Failure> {
+pub fn with_joined_token(mut settings: Settings, disk: &dyn Disk, data: &Path) -> Result<Settings, Failure> {
     let token = match token_file(data).load(disk) {
         Ok(Some(token)) if !settings.agent.is_on() => token,
         Ok(_) => return Ok(settings),
@@ -46,6 +69,8 @@ pub fn with_joined_token(settings: Settings, disk: &dyn Disk, data: &Path) -> Re
         Err(_) if disk.list(data).is_err() => return Ok(settings),
         Err(error) => return Err(Failure::failed(error.to_string())),
     };
+    let subscribed = Subscribed::file(data).load(disk).map_err(|error| Failure::failed(error.to_string()))?;
+    subscribed.unwrap_or_default().apply(&mut settings);
     settings.as_cache(disk, &String::from_utf8_lossy(&token)).map_err(|error| {
         Failure::usage(format!("`dockless join` has made this node a cache: {error}"))
             .hint("for a node of another kind, use an empty data directory")
@@ -65,6 +90,7 @@ pub(super) struct Joining {
     runtime: Runtime,
     settings: Settings,
     file: StateFile<Vec<u8>>,
+    subscription_file: StateFile<Subscribed>,
     cluster: Arc<Cluster>,
     access: Arc<Access>,
     restart: Arc<Notify>,
@@ -76,19 +102,29 @@ impl Joining {
             runtime: context.runtime.clone(),
             settings: context.settings.clone(),
             file: token_file(&context.data),
+            subscription_file: Subscribed::file(&context.data),
             cluster: services.cluster.clone(),
             access: services.access.clone(),
             restart: context.restart.clone(),
         }
     }
 
-    /// Keeps the token, and lets the node start again. A refusal changes nothing.
-    pub(super) async fn become_cache(self: &Arc<Self>, role: Role, token: String) -> Result<(), Failure> {
-        let (this, given) = (self.clone(), token.clone());
-        let check = self.runtime.blocking("check a token", move || this.check(role, &given));
+    /// Keeps the token, and lets the node start again. A refusal changes nothing. What the request does not say of the
+    /// subscription stays as it is.
+    pub(super) async fn become_cache(self: &Arc<Self>, role: Role, request: Join) -> Result<(), Failure> {
+        let Join { token, keep, pull_token } = request;
+        let stored = self.subscription_file.load_async(&self.runtime).await;
+        let stored = stored.map_err(failed("cannot read the subscription"))?.unwrap_or_default();
+        let keep = keep.unwrap_or(stored.keep);
+        let pull_token = if keep.is_empty() { None } else { pull_token.or(stored.pull_token) };
+        let subscribed = Subscribed { keep, pull_token };
+        let (this, given, wanted) = (self.clone(), token.clone(), subscribed.clone());
+        let check = self.runtime.blocking("check a token", move || this.check(role, &given, wanted));
         if let Some(agent) = check.await.map_err(failed("cannot check the token"))?? {
             self.try_login(agent).await?;
         }
+        let saving = self.subscription_file.save_async(&self.runtime, &subscribed);
+        saving.await.map_err(failed("cannot keep the subscription"))?;
         self.file
             .save_async(&self.runtime, &token.into_bytes())
             .await
@@ -98,12 +134,13 @@ impl Joining {
     }
 
     /// Checks that the node could start with the token. Blocks.
-    fn check(&self, role: Role, token: &str) -> Result<Option<NewAgent>, Failure> {
+    fn check(&self, role: Role, token: &str, subscribed: Subscribed) -> Result<Option<NewAgent>, Failure> {
         let (disk, mut settings) = (&*self.runtime.disk, self.settings.clone());
         let previous = self.check_present_role(role)?;
         if previous.is_some_and(|token| AgentInvitation::parse(&token).servers == settings.agent.servers) {
             settings.agent.servers.clear();
         }
+        subscribed.apply(&mut settings);
         let cache = settings.as_cache(disk, token)?;
         if cache.agent.servers.is_empty() {
             return Ok(None);

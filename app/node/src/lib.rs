@@ -43,6 +43,7 @@ mod server;
 mod serving;
 mod settings;
 pub mod signals;
+mod sites;
 pub mod standby;
 mod stateful_set;
 mod swarm;

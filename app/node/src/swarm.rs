@@ -10,14 +10,15 @@ use dockless_config::failure::Failure;
 use dockless_config::join::Role;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
-use dockless_registry::access::{Access, Pattern};
+use dockless_registry::access::{Access, Caller, Pattern};
 use dockless_registry::{
     Manifest, Principal, Registry, RequestContext, Source, SourceBlob, SourceError, SourceStatus,
     SourceTraits,
 };
+use dockless_rest::caches::{Caches, Inventory, Report};
 use dockless_rest::declaration::{Declaration, Method};
 use dockless_rest::guests::GuestStatus;
-use dockless_rest::nodes::JoinToken;
+use dockless_rest::nodes::{Join, JoinToken};
 use dockless_rest::operations::Operation;
 use dockless_rest::route::Route;
 use dockless_runtime::{MetricRegistry, Problem, Runtime, async_trait};
@@ -32,6 +33,7 @@ use super::agent_servers::AgentServer;
 use super::guests::Guests;
 use super::joining::Joining;
 use super::settings::LiveSettings;
+use super::sites::{CacheDirectory, Reporting};
 use super::{Context, Services, cluster};
 
 /// The number of connections of other members that may wait for the HTTP server.
@@ -135,6 +137,8 @@ pub(super) async fn start(
         listeners: listeners.to_vec(),
         agent: services.agent.as_ref().map(|parts| (parts.agent.clone(), registry.for_clients())),
         joining: Arc::new(Joining::new(context, services)),
+        caches: CacheDirectory::open(context, registry.for_clients()).await,
+        reporting: services.agent.as_ref().and_then(|parts| parts.reporting.clone()),
     };
     Ok(SwarmParts { api: Arc::new(api), guests, registry: shared })
 }
@@ -150,6 +154,9 @@ struct Api {
     guests: Arc<Guests>,
     is_guest: bool,
     joining: Arc<Joining>,
+    caches: Arc<CacheDirectory>,
+    /// Set if this node is an agent or guest of a registry.
+    reporting: Option<Arc<Reporting>>,
 }
 
 impl Api {
@@ -188,9 +195,9 @@ impl Api {
 
     /// Answers a request to join, if it has the token of a guest or an agent.
     async fn join_as_cache(&self, body: &[u8]) -> Option<SwarmAnswer> {
-        let JoinToken { token } = serde_json::from_slice(body).ok()?;
-        let role = Role::of(&token).ok().filter(|role| matches!(role, Role::Guest | Role::Agent))?;
-        Some(match self.joining.become_cache(role, token).await {
+        let request: Join = serde_json::from_slice(body).ok()?;
+        let role = Role::of(&request.token).ok().filter(|role| matches!(role, Role::Guest | Role::Agent))?;
+        Some(match self.joining.become_cache(role, request).await {
             Ok(()) => SwarmAnswer::Json(StatusCode::ACCEPTED, br#"{"joined":false}"#.to_vec()),
             Err(failure) => cluster::refusal(StatusCode::CONFLICT, &failure.message),
         })
@@ -263,6 +270,15 @@ impl SwarmApi for Api {
         self.agents.certificates(nonce)
     }
 
+    async fn answer_cache(
+        &self,
+        report: Report,
+        is_guest: bool,
+        reader: &Caller,
+    ) -> Result<Inventory, dockless_registry::Error> {
+        self.caches.answer(report, is_guest, reader).await
+    }
+
     fn is_caught_up(&self) -> bool {
         self.swarm.accounts().is_caught_up()
     }
@@ -292,6 +308,13 @@ impl SwarmApi for Api {
             && let Some(answer) = self.join_as_cache(body).await
         {
             return answer;
+        }
+        if operation == Operation::ListCaches {
+            return cluster::json(&match &self.reporting {
+                Some(own) => Caches { caches: vec![own.status()], unanswered: Vec::new() },
+                None if self.agent.is_some() => Caches::default(),
+                None => self.caches.list().await,
+            });
         }
         if let Some(answer) = self.administer_guests(operation).await {
             return answer;

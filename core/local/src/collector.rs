@@ -21,6 +21,11 @@ pub struct Collector {
 }
 
 impl Collector {
+    /// Exempts cached images from eviction, by pairs of patterns for repositories and tags. Only the first call counts.
+    pub fn keep_cached(&self, patterns: Vec<(dockless_access::Pattern, dockless_access::Pattern)>) {
+        self.evictor.keep(patterns);
+    }
+
     /// Protects a blob or manifest from removal after a pushing client was told that it exists. The client relies on
     /// that answer, and will not upload the content.
     ///

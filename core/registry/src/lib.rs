@@ -116,7 +116,7 @@ pub use dockless_local::{
     Completeness, Copies, DeletedTags, Error, Freshness, FrozenVolumes, GuessedTimes, ImmutableTags,
     LatestBuild, Manifest, ManifestHead, Membership, Missing, Names, NamesError, PAGE_ITEMS_MAX, Page, Quota,
     QuotaUse, Requester, SMALL_BYTES_MAX, ScrubStatus, SharedKeys, StorageSettings, TagAnswers, Uploads,
-    VolumeSize, VolumeStorage, gc, is_bucket, signature_subject, signature_tags,
+    VolumeSize, VolumeStorage, gc, is_bucket, scan, signature_subject, signature_tags,
 };
 pub use dockless_local::{KeptLists, Survey, VolumeOfMember};
 pub use dockless_meta::BinScope;

@@ -10,6 +10,7 @@ pub mod accounts;
 pub mod activity;
 pub mod agents;
 pub mod bin;
+pub mod caches;
 pub mod declaration;
 pub mod images;
 pub mod node;

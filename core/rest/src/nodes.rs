@@ -20,6 +20,19 @@ pub struct JoinToken {
     pub token: String,
 }
 
+/// The request to join a swarm, or to become a guest or an agent.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Join {
+    /// What a member has printed.
+    pub token: String,
+    /// For a guest or an agent, the new value of `agent.keep`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<Vec<String>>,
+    /// For a guest, the new value of `agent.pull_token`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pull_token: Option<String>,
+}
+
 /// The nodes that have a repository, manifest or blob.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Providers {

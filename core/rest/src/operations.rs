@@ -20,8 +20,8 @@ use crate::declaration::Requirement::{
 };
 use crate::declaration::{NoBody, Parameter, Untyped, flag, text};
 use crate::{
-    accounts, activity, agents, bin, guests, images, node, nodes, prefetch, replication, repositories, scans,
-    settings, storage, volumes,
+    accounts, activity, agents, bin, caches, guests, images, node, nodes, prefetch, replication,
+    repositories, scans, settings, storage, volumes,
 };
 
 const N: Parameter = Parameter {
@@ -258,6 +258,10 @@ operations! {
     /// Show the state of the node
     ShowStatus() = Get "/status", Administrator;
         NoBody => node::Status;
+
+    /// List the agents and guests, with their last contact and the subscribed tags that they lack
+    ListCaches() = Get "/caches", Administrator;
+        NoBody => caches::Caches;
 
     /// List the problems of all members, with their remedies
     ListProblems() = Get "/problems", State;
@@ -497,7 +501,7 @@ operations! {
 
     /// Join a swarm
     JoinSwarm() = Post "/swarm/join", Operator;
-        nodes::JoinToken => nodes::SwarmStatus;
+        nodes::Join => nodes::SwarmStatus;
 
     /// Leave the swarm
     LeaveSwarm() = Post "/swarm/leave", Operator;

@@ -181,6 +181,7 @@ pub fn answer<'a>(
             | O::ListSwarmRepositories
             | O::LocateRepository
             | O::LocateInSwarm
+            | O::ListCaches
             | O::ShowGuestToken
             | O::ShowGuest
             | O::RefreshGuest

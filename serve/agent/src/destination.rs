@@ -36,7 +36,10 @@ impl Subject {
         match (operation, declaration.requires) {
             (O::AdoptBlob | O::RenameRepository | O::CancelRename, _) => Self::Addition,
             _ if declaration.path.starts_with("/volumes") => Self::Node,
-            (O::CancelUploads | O::Collect | O::ShowStatus | O::ShowTrust | O::ListEngines, _)
+            (
+                O::CancelUploads | O::Collect | O::ShowStatus | O::ShowTrust | O::ListEngines | O::ListCaches,
+                _,
+            )
             | (_, Requirement::Nothing | Requirement::State | Requirement::Operator) => Self::Node,
             (_, Requirement::Repository(Action::Push) | Requirement::InBody(Action::Push)) => Self::Addition,
             (_, Requirement::Repository(_) | Requirement::InBody(_) | Requirement::List) if names_cache => {

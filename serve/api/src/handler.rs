@@ -16,6 +16,7 @@ mod objects;
 mod ollama;
 mod probe;
 mod purges;
+mod reports;
 mod route;
 mod settings;
 mod trace;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, ErrorCode, RepositoryName};
-use dockless_registry::MemberRegistry;
+use dockless_registry::{Caller, MemberRegistry};
+use dockless_rest::caches::{Inventory, Report};
 use dockless_rest::route::Route;
 use dockless_runtime::{Problem, async_trait};
 use http::{Method, StatusCode};
@@ -75,6 +76,14 @@ pub trait SwarmApi: Send + Sync {
 
     /// The node's certificates for the agent that has sent `nonce`; `None` without TLS or without a cluster.
     fn sign_certificates(&self, nonce: &str) -> Option<dockless_rest::agents::SignedCertificates>;
+
+    /// Notes the report of an agent or guest, and lists the tags of its subscription that `reader` may pull.
+    async fn answer_cache(
+        &self,
+        report: Report,
+        is_guest: bool,
+        reader: &Caller,
+    ) -> Result<Inventory, dockless_registry::Error>;
 
     /// Whether the node has the latest accounts and settings of its swarm, as far as it can know.
     fn is_caught_up(&self) -> bool;

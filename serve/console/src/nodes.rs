@@ -1,5 +1,6 @@
 //! The nodes of the swarm or cluster, whether everything is copied, and the layers that they exchange.
 
+mod caches;
 mod picture;
 
 use std::cmp::Reverse;
@@ -110,12 +111,13 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             cluster.filter(|cluster| cluster.joined).map_or_else(alone, |cluster| of_cluster(&cluster))
         }
     };
+    let caches = caches::section(visit).await;
     let content = html! {
         div class="row center apart" {
             h1 { "Nodes" }
             span id="refresh" { a class="button" href="/nodes" { "Refresh" } }
         }
-        div id="live" { (live) }
+        div id="live" { (live) (caches) }
         (live_script())
     };
     let mut response = respond(StatusCode::OK, page(visit, "Nodes", &content));

@@ -7,9 +7,10 @@ use clap::Args;
 use dockless_config::failure::{Exit, Failure};
 use dockless_config::join::Role;
 use dockless_rest::agents::AgentTokens;
+use dockless_rest::caches::Subscription;
 use dockless_rest::guests::GuestStatus;
 use dockless_rest::node::Status;
-use dockless_rest::nodes::{JoinToken, SwarmStatus};
+use dockless_rest::nodes::{self, JoinToken, SwarmStatus};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
@@ -40,6 +41,17 @@ pub(crate) struct Join {
     /// What a member has printed
     #[arg(value_name = "TOKEN")]
     token: String,
+    /// For a guest or an agent: fetch these images as they are pushed, and never evict them; may be given several times
+    ///
+    /// Such as 'prod/**' for all tags of these repositories, or 'prod/**:v*'. They replace the node's earlier patterns.
+    #[arg(long, value_name = "PATTERN")]
+    keep: Vec<String>,
+    /// End the subscription of an earlier --keep
+    #[arg(long, conflicts_with = "keep")]
+    keep_nothing: bool,
+    /// For a guest with --keep: the token of a user or robot that may pull these images
+    #[arg(long, value_name = "TOKEN", requires = "keep")]
+    pull_token: Option<String>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -58,7 +70,13 @@ impl Join {
 
     /// Joins in this role; the node refuses a token for another.
     pub(super) async fn join_as(&self, role: Role) -> Result<(), Failure> {
-        let Self { token, node } = self;
+        let Self { token, node, .. } = self;
+        if !matches!(role, Role::Guest | Role::Agent) && (self.keep_nothing || !self.keep.is_empty()) {
+            return Err(Failure::usage(
+                "only a guest or an agent takes --keep, and this token is one for members",
+            )
+            .hint("use that of `dockless swarm token --guest` or `dockless cluster token --agent`"));
+        }
         let client = node.connect_once_started().await.map_err(|failure| match failure.exit {
             Exit::Unreachable if node.remote.is_none() => {
                 failure.hint("start a node and join in one step: dockless serve --join TOKEN")
@@ -77,7 +95,13 @@ impl Join {
         let (data, clock) = (self.node.data()?, Runtime::real().clock);
         let before: Status = client.ask(op::ShowStatus::at()).await?;
         let asked = clock.monotonic();
-        client.tell::<_, SwarmStatus>(op::JoinSwarm::at(), &JoinToken { token: self.token.clone() }).await?;
+        let has_patterns = self.keep_nothing || !self.keep.is_empty();
+        let request = nodes::Join {
+            token: self.token.clone(),
+            keep: has_patterns.then(|| self.keep.clone()),
+            pull_token: self.pull_token.clone(),
+        };
+        client.tell::<_, SwarmStatus>(op::JoinSwarm::at(), &request).await?;
         drop(client);
         let restarted = async || {
             let waited = clock.monotonic() - asked;
@@ -106,7 +130,36 @@ impl Join {
             return Err(Failure::failed(format!("this node is {name} now, and keeps trying, but: {problem}"))
                 .hint("check that a member runs and that its port is open; to correct the token, run this command again"));
         }
-        if self.node.json { output::json(&status) } else { output::line(&format!("this node is {name} now")) }
+        let subscription = first_list(&mut client).await?;
+        if subscription.is_none() && !self.keep.is_empty() {
+            return Err(Failure::failed(format!("this node is {name} now, but its release knows no --keep"))
+                .hint("upgrade it, and run this command again"));
+        }
+        if let Some(refused) = subscription.as_ref().filter(|subscription| subscription.tags == 0) {
+            return Err(Failure::failed(format!("this node is {name} now, and keeps trying, but: {}", refused.summary()))
+                .hint("check the patterns; a guest needs --pull-token for private images. This command can be repeated"));
+        }
+        if self.node.json {
+            return output::json(&status);
+        }
+        let keeps = subscription.map(|subscription| format!(", and keeps {}", subscription.summary()));
+        output::line(&format!("this node is {name} now{}", keeps.unwrap_or_default()))
+    }
+}
+
+/// The subscription of a cache, once the servers have listed its tags or refused that.
+async fn first_list(client: &mut AdminClient) -> Result<Option<Subscription>, Failure> {
+    let clock = Runtime::real().clock;
+    let deadline = clock.monotonic() + RESTART_MAX;
+    loop {
+        let caches = client.ask_optional(op::ListCaches::at()).await?.unwrap_or_default().caches;
+        let subscription = caches.into_iter().next().and_then(|own| own.subscription);
+        let is_waiting =
+            subscription.as_ref().is_some_and(|one| one.listed_ms.is_none() && one.problem.is_none());
+        if !is_waiting || clock.monotonic() > deadline {
+            return Ok(subscription);
+        }
+        clock.sleep(POLL_EVERY).await;
     }
 }
 

@@ -191,8 +191,8 @@ impl Lookup {
 /// Joins, and waits for a member. Without one the node leaves again, so that a corrected token can be given.
 pub(super) async fn join(node: &NodeArgs, mut client: AdminClient, token: &str) -> Result<(), Failure> {
     let was_joined = client.ask::<_, SwarmStatus>(op::ShowSwarm::at()).await?.joined;
-    let mut answer: Received<SwarmStatus> =
-        client.tell(op::JoinSwarm::at(), &JoinToken { token: token.to_owned() }).await?;
+    let request = nodes::Join { token: token.to_owned(), keep: None, pull_token: None };
+    let mut answer: Received<SwarmStatus> = client.tell(op::JoinSwarm::at(), &request).await?;
     // The token of this node names no other member.
     if !was_joined || client.ask::<_, JoinToken>(op::ShowSwarmToken::at()).await?.token != token.trim() {
         let Some(reached) = wait_for_member(&mut client).await? else {

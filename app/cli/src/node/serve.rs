@@ -118,6 +118,14 @@ pub(crate) struct Serve {
     // The upgrade steps of 0.4.0 show the alias.
     #[arg(long, value_name = "TOKEN", alias = "swarm-token")]
     join: Option<String>,
+    /// For a guest or an agent: fetch these images as they are pushed, and never evict them; may be given several times
+    ///
+    /// Such as 'prod/**' for all tags of these repositories, or 'prod/**:v*'.
+    #[arg(long, value_name = "PATTERN")]
+    keep: Vec<String>,
+    /// For a guest with --keep: the token of a user or robot that may pull these images
+    #[arg(long, value_name = "TOKEN")]
+    pull_token: Option<String>,
     /// A server for an agent in place of the one in its token, such as `https://a.lan:5000`; may be given several times
     #[arg(long, value_name = "URL")]
     agent_of: Vec<String>,
@@ -273,6 +281,12 @@ impl Serve {
         }
         if let Some(token) = &self.join {
             set(Role::of(token)?.key(), Value::String(token.clone()));
+        }
+        if !self.keep.is_empty() {
+            set("agent.keep", Value::Array(self.keep.iter().cloned().map(Value::String).collect()));
+        }
+        if let Some(token) = &self.pull_token {
+            set("agent.pull_token", Value::String(token.clone()));
         }
         if !self.agent_of.is_empty() {
             set("agent.servers", Value::Array(self.agent_of.iter().cloned().map(Value::String).collect()));

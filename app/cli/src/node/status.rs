@@ -2,6 +2,7 @@
 
 use clap::Args;
 use dockless_config::failure::Failure;
+use dockless_rest::caches::{Cache, Caches};
 use dockless_rest::guests::{GuestStatus, MemberOfGuest};
 use dockless_rest::{node, operations as op};
 use dockless_runtime::Clock as _;
@@ -12,6 +13,9 @@ use serde::Serialize;
 use crate::NodeArgs;
 use crate::admin_client::Received;
 use crate::terminal::output;
+
+/// The number of agents and guests that the text names, unless more have a subscription.
+const CACHES_NAMED_MAX: usize = 20;
 
 /// `dockless status`.
 #[derive(Args)]
@@ -27,6 +31,9 @@ struct Output {
     status: Received<node::Status>,
     #[serde(skip_serializing_if = "Option::is_none")]
     trust: Option<Trust>,
+    /// The agents and guests of the registry, or this one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    caches: Vec<Cache>,
 }
 
 impl Status {
@@ -41,15 +48,16 @@ impl Status {
         }
         // A node without TLS has no certificate authority.
         let trust = client.ask_optional(op::ShowTrust::at()).await?;
+        let caches = client.ask_optional(op::ListCaches::at()).await?.unwrap_or_default();
         if self.node.json {
-            return output::json(&Output { status, trust });
+            return output::json(&Output { status, trust, caches: caches.caches });
         }
-        output::text(&shown(&status, trust.as_ref()))
+        output::text(&shown(&status, trust.as_ref(), &caches))
     }
 }
 
 /// The text output.
-fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
+fn shown(status: &node::Status, trust: Option<&Trust>, caches: &Caches) -> String {
     let mut lines = vec![
         ("version", super::version::with_commit(&status.version, status.commit.as_deref())),
         ("data", status.data.display().to_string()),
@@ -81,6 +89,11 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
         let (peers, upstream) = (output::size(from_peers), output::size(from_upstream));
         lines.push(("received", format!("{peers} from peers, {upstream} from upstream")));
     }
+    if status.received.is_some() {
+        lines.extend(caches.caches.iter().flat_map(|own| subscription_lines(own, ["keeps", "  lacks"])));
+    } else {
+        lines.extend(cache_lines(caches, now_ms));
+    }
     for rule in &status.replication {
         lines.push(("replication", crate::transfer::replicate::summary(rule, now_ms)));
     }
@@ -106,6 +119,32 @@ fn shown(status: &node::Status, trust: Option<&Trust>) -> String {
     }
     lines.extend(trust.map(|trust| ("fingerprint", trust.fingerprint.clone())));
     lines.iter().map(|(name, value)| format!("{name:<13}{}\n", output::visible(value))).collect()
+}
+
+/// The agents and guests of a registry. All sites are named, but only a few other caches.
+fn cache_lines(caches: &Caches, now_ms: u64) -> Vec<(&'static str, String)> {
+    let sites = caches.caches.iter().filter(|cache| cache.subscription.is_some()).count();
+    let named = sites.max(CACHES_NAMED_MAX);
+    let mut lines = Vec::new();
+    for cache in caches.caches.iter().take(named) {
+        let ago = output::elapsed(now_ms.saturating_sub(cache.contact_ms.unwrap_or(0)) / 1000);
+        let role = if cache.is_guest { "guest" } else { "agent" };
+        lines.push((role, format!("{} {:.8}: last contact {ago} ago", cache.name, cache.id)));
+        lines.extend(subscription_lines(cache, ["  keeps", "  lacks"]));
+    }
+    if caches.caches.len() > named {
+        lines.push(("", format!("and {} more, which --json lists", caches.caches.len() - named)));
+    }
+    if !lines.is_empty() && !caches.unanswered.is_empty() {
+        lines.push(("", format!("without those that report to {}", caches.unanswered.join(", "))));
+    }
+    lines
+}
+
+fn subscription_lines(cache: &Cache, [keeps, lacks]: [&'static str; 2]) -> Vec<(&'static str, String)> {
+    let Some(subscription) = &cache.subscription else { return Vec::new() };
+    let lacking = subscription.lacking_tags.iter().map(|lacking| (lacks, lacking.to_string()));
+    [(keeps, subscription.summary())].into_iter().chain(lacking).collect()
 }
 
 /// The role of a guest, and its members.
@@ -146,6 +185,9 @@ mod tests {
                         read only    yes\nconnections  2\nmirrors      docker.io: allows 76 more pulls\n\
                         disk         2.00 KiB free, 1.00 KiB kept free\n\
                         quota        1.00 KiB of 4.00 KiB used by the fullest of a/**\nfingerprint  AA:BB\n";
-        assert_eq!(shown(&serde_json::from_value(answer).unwrap(), Some(&trust)), expected);
+        assert_eq!(
+            shown(&serde_json::from_value(answer).unwrap(), Some(&trust), &Caches::default()),
+            expected
+        );
     }
 }

@@ -6,9 +6,10 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use dockless_access::Pattern;
 use dockless_meta::command::Command;
 use dockless_meta::{OrphanBlob, View};
 use dockless_oci::manifest::ReferenceKind;
@@ -22,6 +23,7 @@ use super::{GarbageCollector, PAGE, bin, millis, push_pause};
 use crate::error::Error;
 use crate::fetch::Fetch;
 use crate::page::scan;
+use crate::signature_tag::signature_subject;
 use crate::storage::LocalStorage;
 
 /// Eviction for `limits.copies_bytes_max` goes below that limit by the limit divided by this number, so that the next
@@ -66,6 +68,8 @@ pub struct Evictor {
     gc: Arc<GarbageCollector>,
     fetcher: Arc<dyn Fetch>,
     holders: Mutex<Option<Weak<dyn ReplicaHolders>>>,
+    /// Patterns of repositories and tags whose images are never evicted.
+    kept: OnceLock<Vec<(Pattern, Pattern)>>,
 }
 
 /// How much of an image is evicted.
@@ -77,7 +81,36 @@ enum Extent {
 
 impl Evictor {
     pub(crate) fn new(local: Arc<LocalStorage>, gc: Arc<GarbageCollector>, fetcher: Arc<dyn Fetch>) -> Self {
-        Self { local, gc, fetcher, holders: Mutex::default() }
+        Self { local, gc, fetcher, holders: Mutex::default(), kept: OnceLock::new() }
+    }
+
+    pub(crate) fn keep(&self, patterns: Vec<(Pattern, Pattern)>) {
+        self.kept.get_or_init(|| patterns);
+    }
+
+    /// The patterns of the tags that are kept in a repository.
+    fn kept_tags(&self, repository: &RepositoryName) -> Vec<&Pattern> {
+        let patterns = self.kept.get().into_iter().flatten();
+        let matching = patterns.filter(|(repositories, _)| repositories.matches(repository.as_str()));
+        matching.map(|(_, tags)| tags).collect()
+    }
+
+    /// Whether an image has a kept tag, or is the signature of another image in a repository with such tags.
+    fn is_kept(&self, view: &View, image: &CachedImage) -> Result<bool, Error> {
+        let patterns = self.kept_tags(&image.repository);
+        if patterns.is_empty() {
+            return Ok(false);
+        }
+        for tag in view.tags_of(&image.repository, &image.root, TAGS_MAX)? {
+            let is_kept = match signature_subject(&tag) {
+                Some(subject) => view.manifest_head(&image.repository, &subject)?.is_some(),
+                None => patterns.iter().any(|pattern| pattern.matches(tag.as_str())),
+            };
+            if is_kept {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Connects the swarm, which says what other members keep.
@@ -154,7 +187,7 @@ impl Evictor {
         let mut images = Vec::new();
         for repository in repositories {
             for image in CachedImage::list(view, &self.gc.uses, repository)? {
-                if !self.has_own_push(view, repository, &image.manifests)? {
+                if !self.has_own_push(view, repository, &image.manifests)? && !self.is_kept(view, &image)? {
                     images.push(image);
                 }
             }
@@ -391,7 +424,8 @@ impl Evictor {
 
     /// Evicts one blob of a mirrored repository unless somebody reads it, and keeps its manifests.
     pub(crate) async fn evict_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        if self.fetcher.is_mirrored(repository) && !self.is_in_use(repository, digest) {
+        let may_be_kept = !self.kept_tags(repository).is_empty();
+        if self.fetcher.is_mirrored(repository) && !may_be_kept && !self.is_in_use(repository, digest) {
             let command = Command::DropBlobCopy { repository: repository.clone(), digest: digest.clone() };
             // A rejection means that the blob is gone already.
             let _ = self.local.submit(command).await?;

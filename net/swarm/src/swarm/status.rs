@@ -128,7 +128,7 @@ impl Swarm {
             }
             Operation::CreateSwarm => Response::json(&JoinToken { token: self.create().await?.to_string() }),
             Operation::JoinSwarm => {
-                let JoinToken { token } = read::<op::JoinSwarm>(body)?;
+                let token = read::<op::JoinSwarm>(body)?.token;
                 self.join(token.parse()?).await?;
                 let status = self.status().await?;
                 // Save the members now, because after a crash the node asks them whether the secret was replaced.

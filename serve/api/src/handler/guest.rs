@@ -10,6 +10,7 @@ use dockless_oci::Digest;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::Error;
 use dockless_rest::agents::PURGES_PATH;
+use dockless_rest::caches::REPORT_PATH;
 use dockless_rest::guests::{GREETING_PATH, PERMIT_HEADER};
 use dockless_v2 as v2;
 use http::{HeaderName, Method, StatusCode, header};
@@ -35,6 +36,7 @@ impl Handler {
         };
         let method = request.parts.method.clone();
         match path {
+            REPORT_PATH => Box::pin(self.answer_report(request)).await,
             GREETING_PATH if method == Method::POST => {
                 request.record.route = "member";
                 let greeting = request.body.collect(GREETING_BYTES_MAX).await?;

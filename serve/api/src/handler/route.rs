@@ -25,6 +25,7 @@ use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Action, Caller, Credentials, Refusal};
 use dockless_rest::agents::{CERTIFICATES_PATH, PURGES_PATH, SERVERS_PATH};
+use dockless_rest::caches::REPORT_PATH;
 use dockless_rest::guests::RECEIPT_HEADER;
 use dockless_runtime::pool::Lease;
 use dockless_v2 as v2;
@@ -92,6 +93,7 @@ impl Handler {
             path if path.starts_with("/extensions/") => self.answer_signatures(path, query, request).await,
             "/healthz" | "/readyz" | "/metrics" => self.answer_health(&path, &query, request).await,
             SERVERS_PATH => Box::pin(self.list_servers(request)).await,
+            REPORT_PATH => Box::pin(self.answer_report(request)).await,
             CERTIFICATES_PATH => self.sign_certificates(&query, request),
             PURGES_PATH => Box::pin(self.list_purged_copies(request)).await,
             path if path.starts_with("/admin/v1/") || path.starts_with("/api/v1/") => {
