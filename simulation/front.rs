@@ -34,13 +34,18 @@ pub(crate) struct Front {
 
 impl Front {
     pub(crate) fn new(group: &Group, kind: FrontKind, seed: u64) -> Self {
+        Self::at(group, kind, FRONT, seed)
+    }
+
+    /// `number` is the last part of its address.
+    pub(crate) fn at(group: &Group, kind: FrontKind, number: u8, seed: u64) -> Self {
         match kind {
             FrontKind::Agent => Rare::Agent.note(),
             FrontKind::Guest => Rare::Guest.note(),
             FrontKind::Mirror => Rare::Mirror.note(),
             FrontKind::Target => Rare::Rule.note(),
         }
-        Self { kind, host: Host::new(&group.world, &group.wires, FRONT, seed), kept: RefCell::default() }
+        Self { kind, host: Host::new(&group.world, &group.wires, number, seed), kept: RefCell::default() }
     }
 
     /// Whether it asks the group about each request, with the client's login.

@@ -58,6 +58,8 @@ struct State {
     next_pipe: u64,
     random: Random,
     bytes_per_second: u32,
+    /// The bytes that were written, by sender and receiver.
+    traffic: BTreeMap<(IpAddr, IpAddr), usize>,
 }
 
 /// One direction of a connection.
@@ -120,8 +122,8 @@ impl State {
 impl Wires {
     pub(crate) fn new(clock: Arc<dyn Clock>, seed: u64, bytes_per_second: u32) -> Self {
         let (obstacles, random) = (Obstacles::default(), Random::new(seed));
-        let (listeners, pipes) = (BTreeMap::new(), BTreeMap::new());
-        let state = State { obstacles, listeners, pipes, next_pipe: 0, random, bytes_per_second };
+        let (listeners, pipes, traffic) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let state = State { obstacles, listeners, pipes, next_pipe: 0, random, bytes_per_second, traffic };
         Self { clock, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -129,6 +131,11 @@ impl Wires {
         let mut state = self.state.lock();
         change(&mut state.obstacles);
         state.pipes.values_mut().for_each(Pipe::wake);
+    }
+
+    /// The bytes that each machine has sent to each other one since the last call.
+    pub(crate) fn take_traffic(&self) -> BTreeMap<(IpAddr, IpAddr), usize> {
+        std::mem::take(&mut self.state.lock().traffic)
     }
 
     /// Both ends of each connection of a machine lose it, with the bytes on their way.
@@ -267,7 +274,7 @@ impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let (mut state, now) = (self.wires.state.lock(), self.wires.clock.monotonic());
         let latency = state.latency();
-        let State { pipes, obstacles, bytes_per_second, .. } = &mut *state;
+        let State { pipes, obstacles, bytes_per_second, traffic, .. } = &mut *state;
         let is_open = |pipe: &&mut Pipe| {
             pipe.has_writer && (pipe.has_reader || !obstacles.let_pass(pipe.to, pipe.from))
         };
@@ -283,6 +290,7 @@ impl AsyncWrite for Stream {
         let latency = latency + obstacles.delay(pipe.from, pipe.to);
         let start = pipe.packets.back().map(|(arrival, _)| *arrival).unwrap_or_default().max(now + latency);
         if count > 0 {
+            *traffic.entry((pipe.from, pipe.to)).or_default() += count;
             let arrival = start + Duration::from_secs(count as u64) / *bytes_per_second;
             pipe.packets.push_back((arrival, Bytes::copy_from_slice(&bytes[..count])));
             pipe.reader.take().into_iter().for_each(Waker::wake);

@@ -1,6 +1,7 @@
 //! Situations that need particular steps, or have expectations that the model of the random plans lacks.
 
 mod acknowledgements;
+mod chains;
 mod clocks;
 mod departures;
 mod disks;

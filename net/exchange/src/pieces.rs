@@ -5,8 +5,8 @@
 //! handshake of a session is in [`connect`], and the connection between two members is in [`link`].
 //!
 //! The module [`file`] stores the received pieces, and the module [`download`] returns them in order. The module
-//! [`first`] fetches a blob's first copy from an upstream registry, and the module [`review`] finds members that delay
-//! pieces. The crate [`dockless_pieces`] decides which piece goes where.
+//! [`first`] fetches a blob's first copy from an upstream registry, and [`head`] does so for a long chain of caches. The
+//! module [`review`] finds members that delay pieces. The crate [`dockless_pieces`] decides which piece goes where.
 
 mod chain;
 mod connect;
@@ -15,6 +15,7 @@ mod election;
 mod file;
 mod first;
 mod guests;
+mod head;
 mod interrupted;
 mod link;
 mod precedence;

@@ -192,6 +192,10 @@ calls! {
     ShowPermit() = POST "permit", Guest + for_guests, GUEST_ANSWER_MAX;
         wire::PermitRequest => wire::PermitResponse;
 
+    /// Like `ShowPermit`, but also makes the head of a chain fetch the blob. It responds once the blob begins to arrive.
+    FetchPermitted() = POST "permitted-fetch", Guest + for_guests, secs(10);
+        wire::PermitRequest => wire::PermitResponse;
+
     /// Downloads the index of a layer, or a range of its bytes.
     ReadLayerPart(limit: Duration) = POST "layer-part", ReaderInBody, limit;
         PartRequest => Streamed;
@@ -208,6 +212,10 @@ calls! {
     /// Asks for the last place in the chain of nodes that pull from a repository.
     TakeTicket(limit: Duration) = POST "ticket", ReaderInBody, limit;
         wire::TicketRequest => wire::TicketAnswer;
+
+    /// Asks for the last place in the chain of agents or guests that pull an image.
+    TakeImageTicket(limit: Duration) = POST "image-ticket", Member + for_guests, limit;
+        wire::ImageTicketRequest => wire::TicketAnswer;
 
     /// Asks an arbiter for the id of the node that fetches some content, other than one that has `failed`. The time
     /// limit allows for a busy arbiter.
@@ -353,10 +361,12 @@ GET whole-image?repository={repository}&digest={digest} Reader
 HEAD blobs/{digest}?repository={repository} Filtered
 GET blobs/{digest}?repository={repository} Filtered
 POST permit Guest
+POST permitted-fetch Guest
 POST layer-part ReaderInBody
 POST delta-sender ReaderInBody
 GET /v2/{repository}/{path} Reader
 POST ticket ReaderInBody
+POST image-ticket Member
 POST fetcher?digest={digest} Member
 POST fetch ReaderInBody
 GET upload?id={id} Filtered

@@ -351,13 +351,21 @@ pub struct TicketRequest {
     pub repository: RepositoryName,
 }
 
-/// The response to a `TicketRequest`: a place in the chain. The fields are those of `Ticket` in `net/pieces`.
+/// The body of `calls::TakeImageTicket`: asks for the last place in the chain of caches that pull an image.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ImageTicketRequest {
+    /// The hash of the manifest's digest, because guests must not tell each other which images they pull.
+    pub image: Digest,
+}
+
+/// The response to a request for a ticket: a place in the chain. The fields are those of `Ticket` in `net/pieces`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TicketAnswer {
     pub queue: u32,
     pub number: u32,
     pub predecessors: Vec<String>,
     pub is_late: bool,
+    pub head: Option<String>,
 }
 
 /// The body of `calls::Rotate`: the secret of the swarm is replaced.

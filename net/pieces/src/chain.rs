@@ -401,10 +401,14 @@ impl<P: Copy + Ord> Chain<P> {
     /// Records the ticket from the queue; `None` if the request brought none.
     pub fn on_ticket(&mut self, now: Duration, ticket: Option<Ticket<P>>) {
         let is_first = self.first_ticket_due().is_some();
-        let Some(ticket) = ticket.or_else(|| self.queueing.ticket().cloned()) else {
+        let Some(mut ticket) = ticket.or_else(|| self.queueing.ticket().cloned()) else {
             self.queueing = Queueing::Without;
             return;
         };
+        // A node that moves is late, but its blobs still come from the same head.
+        if let Some(earlier) = self.queueing.ticket() {
+            ticket.head = earlier.head;
+        }
         self.pulled_at = now;
         if let Phase::Placed(Position { place, .. }) = &mut self.phase {
             *place = ticket.place(place.speed);
@@ -419,6 +423,18 @@ impl<P: Copy + Ord> Chain<P> {
     #[must_use]
     pub fn predecessors(&self) -> &[P] {
         self.queueing.ticket().map_or(&[], |ticket| &ticket.predecessors)
+    }
+
+    /// The head that this node's ticket names; `None` without a ticket, or if this node is the head.
+    #[must_use]
+    pub fn head(&self) -> Option<P> {
+        self.queueing.ticket()?.head
+    }
+
+    /// Whether this node has a ticket that makes it the head.
+    #[must_use]
+    pub fn is_head(&self) -> bool {
+        self.has_ticket() && self.head().is_none()
     }
 
     /// Whether the node needs no neighbours other than its predecessors and a holder.
@@ -466,6 +482,18 @@ impl<P: Copy + Ord> Chain<P> {
         if self.is_parent_busy && self.follows_predecessors() { self.parent } else { None }
     }
 
+    /// Records that a blob is missing, which may begin a new pull. [`Chain::update`] does so too, but only once the blob
+    /// has an exchange. `nearest` is as in [`Survey::nearest`].
+    pub fn on_missing_blob(&mut self, now: Duration, nearest: Option<Duration>) {
+        if now > std::mem::replace(&mut self.pulled_at, now) + PULL_ENDED_AFTER {
+            self.begin_pull();
+        }
+        // Check the distance only at the beginning: later in a pull, full queues make every node look distant.
+        if self.is_beginning() && nearest > Some(DISTANT_FROM) {
+            self.phase = Phase::Aside;
+        }
+    }
+
     /// Measures progress, and updates this node's role and parent.
     ///
     /// `arrived` counts the bytes of all pieces. Call this several times a second, when an exchange begins, and during
@@ -476,14 +504,8 @@ impl<P: Copy + Ord> Chain<P> {
         if survey.piece_bytes == 0 {
             return;
         }
-        let lacked_at = std::mem::replace(&mut self.pulled_at, now);
-        if now > lacked_at + PULL_ENDED_AFTER {
-            self.begin_pull();
-        }
-        // Check the distance only at the beginning: later in a pull, full queues make every node look distant.
-        if self.is_beginning() && survey.nearest > Some(DISTANT_FROM) {
-            self.phase = Phase::Aside;
-        }
+        let lacked_at = self.pulled_at;
+        self.on_missing_blob(now, survey.nearest);
         // A node that may still get a ticket must not give up, because its neighbours would do the same.
         let awaits_ticket = self.first_ticket_due().is_some() || matches!(self.queueing, Queueing::Missed);
         let is_too_long = !self.has_ticket() && !awaits_ticket && survey.receivers >= UNQUEUED_NODES_MAX;
@@ -708,13 +730,15 @@ mod tests {
 
     #[test]
     fn a_skipped_node_with_a_ticket_gets_one_more_chance_at_the_end() {
-        let ticket = |number| Some(Ticket { queue: 1, number, predecessors: vec!['a'], is_late: false });
+        let ticket =
+            |number, head| Some(Ticket { queue: 1, number, predecessors: vec!['a'], is_late: false, head });
         let mut chain = Chain::new(1);
-        chain.on_ticket(Duration::ZERO, ticket(2));
+        chain.on_ticket(Duration::ZERO, ticket(2, Some('a')));
         assert_eq!(chain.parent(), Some('a'), "it needs no trial");
         chain.on_skip(chain.role().place().unwrap());
         assert!(chain.wants_last_place());
-        chain.on_ticket(TICK, ticket(9));
+        chain.on_ticket(TICK, ticket(9, None));
+        assert_eq!(chain.head(), Some('a'));
         let last = chain.role().place().unwrap();
         assert_eq!(last.number, 9);
         chain.on_skip(last);

@@ -40,6 +40,9 @@ pub struct Ticket<P> {
     /// Whether the nearest predecessor began long before this node. It may then be slow, or may have pulled another
     /// image.
     pub is_late: bool,
+    /// The first of the nodes that began together with this one; `None` if that is this node. Among caches, it fetches
+    /// the blobs for all.
+    pub head: Option<P>,
 }
 
 impl<P> Ticket<P> {
@@ -74,9 +77,24 @@ impl<P: Copy + Eq> Queue<P> {
         let first_named = self.nodes.len().saturating_sub(PREDECESSORS);
         let predecessors = self.nodes.range(first_named..).map(|(queued, _)| *queued).collect();
         let is_late = self.nodes.back().is_some_and(|(_, at)| now >= *at + LATE_AFTER);
+        let head = self.head(now);
         self.nodes.push_back((node, now));
         self.last_number = self.last_number.wrapping_add(1);
-        Some(Ticket { queue: self.id, number: self.last_number, predecessors, is_late })
+        Some(Ticket { queue: self.id, number: self.last_number, predecessors, is_late, head })
+    }
+
+    /// The earliest node after which no node was late, including one that comes `now`.
+    fn head(&self, now: Duration) -> Option<P> {
+        let mut head = None;
+        let mut next_at = now;
+        for (node, at) in self.nodes.iter().rev() {
+            if next_at >= *at + LATE_AFTER {
+                break;
+            }
+            head = Some(*node);
+            next_at = *at;
+        }
+        head
     }
 }
 
@@ -92,6 +110,14 @@ mod tests {
         assert_eq!(tickets.map(|ticket| String::from_iter(ticket.predecessors)), ["", "a", "ab", "ac"]);
         assert!(queue.issue(LATE_AFTER, 'd').unwrap().is_late);
         assert!(queue.issue(LATE_AFTER + FORGOTTEN_AFTER, 'e').unwrap().predecessors.is_empty());
+    }
+
+    #[test]
+    fn a_late_node_is_the_head_of_those_that_follow_it() {
+        let mut queue = Queue::new(7);
+        let heads = [(0, 'a'), (1, 'b'), (2, 'c'), (4, 'd'), (5, 'e')]
+            .map(|(seconds, node)| queue.issue(Duration::from_secs(seconds), node).unwrap().head);
+        assert_eq!(heads, [None, Some('a'), Some('a'), None, Some('d')]);
     }
 
     #[test]

@@ -67,6 +67,8 @@ struct Network {
     has_queue: bool,
     /// Whether node 0 is an upstream registry, from which one node fetches each layer for all.
     is_upstream: bool,
+    /// The node that fetches all layers from that registry, and so must join first. Otherwise there is no queue.
+    head: Option<usize>,
     /// One of so many transfers pauses for a second, as after lost packets; 0 for none.
     pauses: u32,
     /// When some of the nodes leave, and which.
@@ -246,6 +248,7 @@ impl Network {
             has_chain: true,
             has_queue: nodes >= 6,
             is_upstream: false,
+            head: None,
             pauses: 0,
             leaves,
             joins,
@@ -262,7 +265,7 @@ impl Network {
     }
 
     fn uses_queue(&self) -> bool {
-        self.has_chain && self.has_queue && !self.is_upstream
+        self.has_chain && self.has_queue && (!self.is_upstream || self.head.is_some())
     }
 
     fn size(&self) -> f64 {
@@ -271,7 +274,7 @@ impl Network {
 
     /// The node that fetches a layer for all.
     fn origin(&self, layer: usize) -> Option<usize> {
-        self.is_upstream.then(|| Rng::with_seed(layer as u64).usize(1..=self.rates.len()))
+        self.head.or(self.is_upstream.then(|| Rng::with_seed(layer as u64).usize(1..=self.rates.len())))
     }
 
     fn pieces(&self, layer: usize) -> usize {
@@ -412,7 +415,8 @@ impl Run {
     fn connect(&mut self, node: usize) {
         let Node { chain, others, neighbours, .. } = &self.nodes[node];
         let others = if chain.follows_predecessors() { &[][..] } else { others };
-        let new = chain.predecessors().iter().chain(others).filter(|other| !neighbours.contains(other));
+        let wanted = chain.predecessors().iter().chain(others).chain(&self.network.head);
+        let new = wanted.filter(|other| **other != node && !neighbours.contains(other));
         for other in BTreeSet::from_iter(new.copied()) {
             for (from, to) in [(node, other), (other, node)] {
                 self.nodes[from].neighbours.push(to);
@@ -986,6 +990,19 @@ fn layers_that_enter_at_different_nodes_go_round_the_chain() {
         let [with, without] =
             [true, false].map(|has_chain| worst(&Network { has_chain, ..network.clone() }, 1).0);
         assert!(with < time_max && without > 1.3, "{nodes} nodes: {with:.2}, without a chain {without:.2}");
+    }
+}
+
+#[test]
+fn the_head_of_many_caches_feeds_their_chain() {
+    for (nodes, slow, time_max) in [(32, vec![], 1.25), (64, vec![], 1.35), (32, vec![4, 11, 20], 1.5)] {
+        let joins = (2..=nodes).map(|node| (1.0, node)).collect();
+        let mut network = Network { is_upstream: true, head: Some(1), joins, ..Network::of_benchmark(nodes) };
+        for node in &slow {
+            network.rates[*node] = 0.25;
+        }
+        let time = slowest_fast_node(&network, 0);
+        assert!(time < time_max, "{nodes} nodes, {slow:?} slow: {time:.2}");
     }
 }
 

@@ -36,6 +36,9 @@ const FEW: usize = 4;
 /// Guests or agents of a rollout.
 const CACHES: usize = 8;
 
+/// More guests or agents than this form their chain by tickets. With more `hosts=`, that many are measured.
+const RING_MAX: usize = 16;
+
 /// How long the nodes get to know each other before the push.
 const SETTLE: Duration = Duration::from_secs(5);
 
@@ -77,10 +80,11 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
             &hosts,
         )?;
     }
+    let caches = if many > RING_MAX { many } else { CACHES };
     for (kind, pullers) in [("guests", Pullers::Guests), ("agents", Pullers::Agents)] {
-        let name = format!("images: typical layers to {CACHES} {kind} at {mbit} Mbit/s");
+        let name = format!("images: typical layers to {caches} {kind} at {mbit} Mbit/s");
         let case = Case { name: &name, sizes: &TYPICAL, mbit, most: 1.1, plot: None, pullers };
-        over_links(root, plan, table, &case, &|| Hosts::make(CACHES + 1, mbit))?;
+        over_links(root, plan, table, &case, &|| Hosts::make(caches + 1, mbit))?;
     }
     let hosts = || Hosts::distant(FEW + 1, mbit, &plan.scratch);
     over_links(

@@ -1,30 +1,42 @@
 //! Keeps the exchanges of a node at its place in the [`Chain`](dockless_pieces::Chain): the line of nodes that pull an
 //! image together, in which each node gets pieces from its parent. The parent is the node directly before it.
 //!
-//! For each repository, one member, the *keeper*, keeps a queue of the pulling nodes. The keeper issues *tickets*,
+//! For each repository or image, one node, the *keeper*, keeps a queue of the pulling nodes. The keeper issues *tickets*,
 //! which assign the places in the chain.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use dockless_meta::NodeId;
 use dockless_oci::{Digest, RepositoryName};
+use dockless_peers::ledger;
+use dockless_peers::wire::FetchRequest;
 use dockless_pieces::{PREDECESSORS, Place, Survey};
 use dockless_runtime::Lru;
 use parking_lot::Mutex;
 
 use super::Pieces;
+use super::queue::QueueName;
 use super::shared::SharedBlob;
 
 /// The maximum number of blobs in `Ticketing::early`. It is several times the number of blobs that a node prefetches.
 const EARLY_BLOBS_MAX: usize = 128;
 
+/// The queue that a pull has joined.
+#[derive(Clone)]
+struct JoinedQueue {
+    name: QueueName,
+    keeper: NodeId,
+    repository: RepositoryName,
+}
+
 /// The requests of this node for tickets.
 pub(super) struct Ticketing {
     /// Held during a request, so that all layers of a pull share one ticket.
     asking: Arc<tokio::sync::Mutex<()>>,
-    /// The keeper and the repository of the queue that the latest pull has joined.
-    queue: Mutex<Option<(NodeId, RepositoryName)>>,
+    /// The queue of the latest pull.
+    queue: Mutex<Option<JoinedQueue>>,
     /// Members that asked for a blob before this node began to fetch it. They are remembered because a ticket names
     /// only predecessors, so this node learns of its successors only when they ask.
     early: Lru<Digest, Vec<NodeId>>,
@@ -49,7 +61,7 @@ impl Ticketing {
 
 impl Pieces {
     /// Takes a place in the chain if this is the first blob of a pull.
-    pub(super) async fn take_first_ticket(&self, repository: &RepositoryName) {
+    pub(super) async fn take_first_ticket(&self, repository: &RepositoryName, digest: &Digest) {
         // Check before the lock too, so that a blob does not wait for a later request of this pull.
         if self.chain.lock().first_ticket_due().is_none() {
             return;
@@ -57,17 +69,21 @@ impl Pieces {
         let _asking = self.ticketing.asking.lock().await;
         let Some(delay) = self.chain.lock().first_ticket_due() else { return };
         let clock = &self.peers.runtime.clock;
-        let keeper = self.queues.keeper(repository);
+        let join =
+            |name| JoinedQueue { keeper: self.queues.keeper(&name), name, repository: repository.clone() };
+        let queue = self.queues.name(repository, digest).map(join);
+        // Record the queue first: the next node may get its ticket, and ask this one as its head, before this one has
+        // its own.
+        self.ticketing.queue.lock().clone_from(&queue);
         let mut ticket = None;
-        if let Some(keeper) = keeper {
+        if let Some(JoinedQueue { name, keeper, .. }) = &queue {
             if !delay.is_zero() {
                 clock.sleep(delay).await;
             }
-            ticket = self.queues.take(keeper, repository).await;
+            ticket = self.queues.take(*keeper, name).await;
         }
-        *self.ticketing.queue.lock() = keeper.map(|keeper| (keeper, repository.clone()));
         tracing::debug!(%repository, ?ticket, "asked for a place in the chain of a rollout");
-        if keeper.is_some() && ticket.is_none() {
+        if queue.is_some() && ticket.is_none() {
             self.chain.lock().on_missed_ticket();
         } else {
             self.chain.lock().on_ticket(clock.monotonic(), ticket);
@@ -81,15 +97,16 @@ impl Pieces {
             return;
         }
         let Ok(asking) = self.ticketing.asking.clone().try_lock_owned() else { return };
-        let Some((keeper, repository)) = self.ticketing.queue.lock().clone() else { return };
+        let Some(mut queue) = self.ticketing.queue.lock().clone() else { return };
         let pieces = self.clone();
         self.peers.spawn("last place in a chain", async move {
             // If the first keeper was lost before it issued a ticket, the other nodes are at the next one.
             let has_ticket = pieces.chain.lock().has_ticket();
-            let keeper =
-                if has_ticket { keeper } else { pieces.queues.keeper(&repository).unwrap_or(keeper) };
-            *pieces.ticketing.queue.lock() = Some((keeper, repository.clone()));
-            let ticket = pieces.queues.take(keeper, &repository).await;
+            if !has_ticket {
+                queue.keeper = pieces.queues.keeper(&queue.name);
+                *pieces.ticketing.queue.lock() = Some(queue.clone());
+            }
+            let ticket = pieces.queues.take(queue.keeper, &queue.name).await;
             // Check again, because another pull may have begun meanwhile.
             let mut chain = pieces.chain.lock();
             if chain.wants_last_place() {
@@ -97,6 +114,24 @@ impl Pieces {
             }
             drop(asking);
         });
+    }
+
+    /// Where a blob is to be fetched; `None` unless it belongs to the image whose queue this node has joined last.
+    pub(super) fn queued_blob(&self, digest: &Digest) -> Option<FetchRequest> {
+        let JoinedQueue { name, repository, .. } = self.ticketing.queue.lock().clone()?;
+        let (manifest, _) = ledger::stated(&self.peers.registry, &repository, digest)?;
+        (name == QueueName::of_image(&manifest)).then(|| FetchRequest {
+            repository,
+            manifest,
+            digest: digest.clone(),
+        })
+    }
+
+    /// The round trip to the nearest other node, if one is known.
+    pub(super) fn nearest_round_trip(&self) -> Option<Duration> {
+        let round_trips =
+            self.peers.discovery.select(|member| if member.connected { member.round_trip } else { None });
+        round_trips.into_iter().min()
     }
 
     /// Whether this node has predecessors in a chain, or is waiting for a ticket.
@@ -116,7 +151,7 @@ impl Pieces {
     /// candidates for a node without a parent.
     pub(super) fn partners(&self, blob: &SharedBlob, others: &[NodeId]) -> Vec<NodeId> {
         let queue = self.ticketing.queue.lock().clone();
-        let Some((_, queued_for)) = queue else { return others.to_vec() };
+        let Some(JoinedQueue { repository: queued_for, .. }) = queue else { return others.to_vec() };
         let chain = self.chain.lock();
         let mut nodes = chain.predecessors().to_vec();
         nodes.extend(self.ticketing.early.get(&blob.digest).unwrap_or_default());
@@ -144,11 +179,10 @@ impl Pieces {
     /// Updates this node's place in the chain, and tells the neighbours if it has changed.
     pub(super) fn update_chain(&self) {
         let blobs: Vec<_> = self.blobs().values().filter_map(Weak::upgrade).collect();
-        let round_trips =
-            self.peers.discovery.select(|member| if member.connected { member.round_trip } else { None });
+        let nearest = self.nearest_round_trip();
         let mut chain = self.chain.lock();
         let mut survey = Survey::default();
-        survey.nearest = round_trips.into_iter().min();
+        survey.nearest = nearest;
         blobs.iter().for_each(|blob| blob.survey(&mut survey));
         let now = self.peers.runtime.clock.monotonic();
         let before = chain.role();

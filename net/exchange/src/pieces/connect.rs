@@ -65,7 +65,7 @@ impl Pieces {
         let clock = &*self.peers.runtime.clock;
         // A guest (a node that is not a member) must first show the other node its permit to read the blob.
         if let Some(guest) = &self.peers.guest {
-            guest.until_permit_is_shown(node, &blob.digest).await;
+            guest.show_permit_once(&self.peers, node, &blob.digest).await;
         }
         let link = timeout(clock, INTRODUCED_WITHIN, self.link_to(node)).await;
         let Some(link) = link.map_err(|_| ErrorKind::TimedOut)?? else { return Ok(None) };

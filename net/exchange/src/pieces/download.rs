@@ -221,7 +221,7 @@ impl PieceDownload {
                 return false;
             }
             if self.tried.lock().is_empty() {
-                self.pieces.take_first_ticket(&self.blob.repository).await;
+                self.pieces.take_first_ticket(&self.blob.repository, &self.blob.digest).await;
             }
             self.connect();
             if self.needs_http() {

@@ -48,7 +48,9 @@ impl Pieces {
             // The blob must come from the upstream registry, unless this node has it in another repository.
             None => self.peers.registry.is_mirrored(repository) && !self.has_blob(digest),
         };
-        if !is_far || self.is_fetched_here(digest) {
+        // The head of a chain is asked without an election. It holds one, so that agents outside the chain find it.
+        let is_unelected = holder.is_none() && self.election.applies() && self.chain.lock().is_head();
+        if !is_far || (self.is_fetched_here(digest) && !is_unelected) {
             return None;
         }
         let (manifest, size) = ledger::stated(&self.peers.registry, repository, digest)?;
@@ -105,7 +107,7 @@ impl Pieces {
     }
 
     /// Whether this node stores the blob in any repository.
-    fn has_blob(&self, digest: &Digest) -> bool {
+    pub(super) fn has_blob(&self, digest: &Digest) -> bool {
         let holders =
             self.peers.registry.stored().view().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
         holders.is_ok_and(|holders| !holders.is_empty())

@@ -1,12 +1,12 @@
 //! The guest role: a node that pulls through a swarm without being a member. Guests are connected to each other like
 //! members, but do not trust each other.
 //!
-//! Guests exchange two requests, and neither names a repository. The first shows a permit (a member's proof that the
-//! sender may read a blob) and asks whether the receiver has the blob. The second reads the blob. Guests neither send
-//! nor answer the other requests of members.
+//! No request between guests names a repository. A guest shows a permit (a member's proof that it may read a blob) and
+//! asks whether the receiver has the blob, or will fetch it. It also reads the blob, and takes a place in a chain.
+//! Guests neither send nor answer the other requests of members.
 //!
 //! When two guests want a blob at once, one *yields*: it leaves the download to the other, and gets the blob from
-//! there.
+//! there. Among many guests, each *follows* the head of its chain instead, and asks nobody else.
 
 mod permits;
 
@@ -24,11 +24,12 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
 
 use self::permits::Permits;
-use crate::calls;
+use crate::calls::{self, Reply};
 use crate::client::PeerError;
 use crate::ledger;
 use crate::peers::Peers;
-use crate::wire::PermitRequest;
+use crate::peers::liveness::{Asked, SILENT_AFTER};
+use crate::wire::{PermitRequest, PermitResponse};
 
 /// The placeholder that guests send where the protocol of members has a repository name.
 pub(crate) const NO_REPOSITORY: &str = "guest";
@@ -73,10 +74,27 @@ pub struct Guest {
     pub permits: Permits,
     /// When each guest last failed to answer in time.
     silent: Lru<NodeId, Duration>,
-    /// The latest request that shows a permit, by receiver and blob. Its channel closes when the request has ended.
-    showing: Lru<(NodeId, Digest), watch::Receiver<()>>,
+    /// The latest request that shows a permit, by receiver and blob.
+    showing: Lru<(NodeId, Digest), Showing>,
+    /// For each blob, the latest request to the head of the chain.
+    following: Lru<Digest, Showing>,
     /// For each blob, the guest to which this one has last left the download.
     yielded: Lru<Digest, NodeId>,
+}
+
+/// A request that shows a permit.
+#[derive(Clone)]
+struct Showing {
+    /// When the permit expires, in milliseconds since 1970.
+    expires_ms: u64,
+    /// Closes when the request has ended. Nothing is ever sent on it.
+    ended: watch::Receiver<()>,
+}
+
+impl Showing {
+    fn is_running(&self) -> bool {
+        self.ended.has_changed().is_ok()
+    }
 }
 
 impl Guest {
@@ -85,8 +103,17 @@ impl Guest {
     pub fn new(clock: Arc<dyn Clock>, key: NodeKey, issuer: NodeId, host: Arc<dyn Host>) -> Self {
         let silent = Lru::new(SILENT_MAX);
         let showing = Lru::new(SHOWING_MAX);
+        let following = Lru::new(SHOWING_MAX);
         let yielded = Lru::new(SHOWING_MAX);
-        Self { permits: Permits::new(clock, key.id(), issuer), key, host, silent, showing, yielded }
+        Self {
+            permits: Permits::new(clock, key.id(), issuer),
+            key,
+            host,
+            silent,
+            showing,
+            following,
+            yielded,
+        }
     }
 
     /// Records the permit of another guest, and returns its blob; `None` if it is invalid.
@@ -108,8 +135,7 @@ impl Guest {
         if size < crate::wire::EXCHANGED_BYTES_MIN || peers.repository_with(digest).is_some() {
             return None;
         }
-        let now = peers.runtime.clock.monotonic();
-        let is_silent = |node: &NodeId| self.silent.get(node).is_some_and(|at| now < at + SILENT_FOR);
+        let is_silent = |node: &NodeId| self.is_silent(peers, node);
         let mut others = peers.connected();
         others.retain(|other| peers.is_near(other) && is_wanted(&other.node) && !is_silent(&other.node));
         others.truncate(dockless_overlay::ASKED_MAX);
@@ -118,8 +144,7 @@ impl Guest {
         }
         let permit = self.permits.keep_own(repository, &self.host.permit(repository, digest).await?)?;
         let ask = |other: Member| {
-            let (running, ended) = watch::channel(());
-            self.showing.insert((other.node, digest.clone()), ended);
+            let (running, _) = self.begin_showing(other.node, &permit);
             self.clone().show_permit(peers.clone(), other, permit.clone()).inspect(|_| drop(running))
         };
         let mut asking: FuturesUnordered<_> = others.iter().cloned().map(ask).collect();
@@ -139,12 +164,43 @@ impl Guest {
         None
     }
 
+    /// Asks `head`, the first guest of this guest's chain, to fetch a blob. Returns whether it has or is receiving the
+    /// blob.
+    pub async fn follow(
+        &self,
+        peers: &Peers,
+        head: &NodeId,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> bool {
+        let permit = self.host.permit(repository, digest).await;
+        let Some(permit) = permit.and_then(|permit| self.permits.keep_own(repository, &permit)) else {
+            return false;
+        };
+        let (_running, showing) = self.begin_showing(*head, &permit);
+        self.following.insert(digest.clone(), showing);
+        let request = calls::FetchPermitted::request(&PermitRequest { permit: permit.to_string() });
+        let asking = Box::pin(peers.client.ask(head, request));
+        let answer = peers.unless_silent(head, Asked::Content, SILENT_AFTER, asking).await;
+        self.on_answer(peers, head, answer)
+    }
+
+    /// Whether this guest is waiting for its head to begin a blob. It must not let the head wait in turn.
+    pub fn is_following(&self, digest: &Digest) -> bool {
+        self.following.get(digest).is_some_and(|showing| showing.is_running())
+    }
+
+    /// Whether a guest has lately failed to answer in time.
+    pub fn is_silent(&self, peers: &Peers, node: &NodeId) -> bool {
+        self.silent.get(node).is_some_and(|at| peers.runtime.clock.monotonic() < at + SILENT_FOR)
+    }
+
     /// Whether this guest leaves the download of a blob to `asker`, and will ask `asker` for the blob.
     ///
     /// A guest yields while it awaits answers itself, and only to a lower id, so that guests do not wait for each other
     /// in a circle.
     pub fn yields_to(&self, asker: &NodeId, digest: &Digest) -> bool {
-        let is_asking = self.showing.any(|(_, shown), ended| shown == digest && ended.has_changed().is_ok());
+        let is_asking = self.showing.any(|(_, shown), showing| shown == digest && showing.is_running());
         let yields = is_asking && *asker < self.key.id();
         if yields {
             self.yielded.insert(digest.clone(), *asker);
@@ -152,13 +208,29 @@ impl Guest {
         yields
     }
 
-    /// Waits for a running request that shows `node` the permit for a blob. Until then, `node` would refuse an
+    /// Shows `node` the permit for a blob, or waits for the request that does so. Until then, `node` would refuse an
     /// exchange.
-    pub async fn until_permit_is_shown(&self, node: &NodeId, digest: &Digest) {
-        if let Some(mut ended) = self.showing.get(&(*node, digest.clone())) {
-            // Nothing is ever sent on the channel, so this returns when the request ends and drops the sender.
-            let _ = ended.changed().await;
+    pub async fn show_permit_once(self: &Arc<Self>, peers: &Arc<Peers>, node: &NodeId, digest: &Digest) {
+        let Some((_, permit)) = self.permits.own(digest) else { return };
+        match self.showing.get(&(*node, digest.clone())) {
+            Some(mut showing) if showing.expires_ms == permit.expires_ms => {
+                // The only possible result is that the channel has closed.
+                let _ = showing.ended.changed().await;
+            }
+            _ if self.is_silent(peers, node) => {}
+            _ => {
+                let (_running, _) = self.begin_showing(*node, &permit);
+                Box::pin(self.clone().show_permit(peers.clone(), peers.member(node), permit)).await;
+            }
         }
+    }
+
+    /// Records a request that shows `node` a permit. It counts as running until the returned sender is dropped.
+    fn begin_showing(&self, node: NodeId, permit: &Permit) -> (watch::Sender<()>, Showing) {
+        let (running, ended) = watch::channel(());
+        let showing = Showing { expires_ms: permit.expires_ms, ended };
+        self.showing.insert((node, permit.digest.clone()), showing.clone());
+        (running, showing)
     }
 
     /// Shows a permit to the guest `other`, and returns that guest if it has the blob.
@@ -170,14 +242,24 @@ impl Guest {
     ) -> Option<Member> {
         let request = calls::ShowPermit::request(&PermitRequest { permit: permit.to_string() });
         let answer = peers.client.ask(&other.node, request).await;
+        self.on_answer(&peers, &other.node, answer).then_some(other)
+    }
+
+    /// Handles the answer to a permit. Returns whether `node` has the blob.
+    fn on_answer(
+        &self,
+        peers: &Peers,
+        node: &NodeId,
+        answer: Result<Option<Reply<PermitResponse>>, PeerError>,
+    ) -> bool {
         if matches!(answer, Err(PeerError::Timeout(_))) {
-            self.silent.insert(other.node, peers.runtime.clock.monotonic());
+            self.silent.insert(*node, peers.runtime.clock.monotonic());
         }
-        let response = answer.ok()??.json().ok()?;
+        let Some(response) = answer.ok().flatten().and_then(|reply| reply.json().ok()) else { return false };
         if let Some(their_permit) = &response.permit {
-            self.accept_permit(&other.node, their_permit);
+            self.accept_permit(node, their_permit);
         }
-        response.has.then_some(other)
+        response.has
     }
 }
 

@@ -3,7 +3,8 @@
 //! parent has yet to get. The first node asks as if there were no chain.
 //!
 //! A blob of an upstream registry enters the chain at any node, its *origin*. The last node then passes it on to the
-//! first, which closes a *ring*, so that each node still sends to only one other.
+//! first, which closes a *ring*, so that each node still sends to only one other. In a chain from tickets, the first
+//! node does not know the last, so it is usually the origin itself.
 //!
 //! A *source* had the whole blob from the beginning. A node *lags* if it is much slower than the others, and is
 //! *timely* otherwise.
@@ -96,13 +97,20 @@ impl<P: Copy + Ord> Exchange<P> {
     /// Adds this blob's state to the `survey` for [`Chain::update`]. `piece_bytes` is the size of a piece.
     pub fn survey(&self, piece_bytes: u64, survey: &mut Survey<P>) {
         let own_pieces = self.have.count() + self.arriving.len();
+        // With an origin, a lead in pieces says nothing about speed: the origin claims to have all pieces, and the nodes
+        // behind it get them first. Nodes with tickets compare speeds instead, so only the origin must keep its place.
+        let may_move = |own_place: Place| {
+            if own_place.is_from_queue() {
+                self.blob_origin != BlobOrigin::Upstream
+            } else {
+                !self.has_origin()
+            }
+        };
         for (place, node, neighbour) in self.placed() {
             survey.has_laggard |= neighbour.lags;
             survey.last_number = survey.last_number.max(place.number);
             survey.best_speed = survey.best_speed.max(place.speed);
-            // With an origin, a lead in pieces says nothing about speed: the origin claims to have all pieces, and the
-            // nodes behind it get them first.
-            let is_later = self.role.place().is_none_or(|own_place| place > own_place && !self.has_origin());
+            let is_later = self.role.place().is_none_or(|own_place| place > own_place && may_move(own_place));
             if is_later && !neighbour.lags && !self.origins.contains(&node) {
                 let held = self.have.length() - neighbour.status.lacks.count();
                 let (_, lead) = survey.later.entry(node).or_insert((place, 0));

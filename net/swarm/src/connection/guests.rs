@@ -21,8 +21,8 @@ use super::Running;
 const GREETING_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 impl Running {
-    /// Answers another guest, which either shows its permit for a blob or downloads that blob. Returns `None` if the
-    /// request is invalid or not permitted.
+    /// Answers another guest, which takes a ticket, shows its permit for a blob, or downloads that blob. Returns `None`
+    /// if the request is invalid or not permitted.
     pub(crate) async fn answer_guest(
         &self,
         guest: &Guest,
@@ -30,11 +30,18 @@ impl Running {
         call: Call,
         request: &Request,
     ) -> Option<Response> {
-        if call == Call::ShowPermit {
+        if call == Call::TakeImageTicket {
+            return self.answer_image_ticket(node, request);
+        }
+        if matches!(call, Call::ShowPermit | Call::FetchPermitted) {
             let PermitRequest { permit } = calls::ShowPermit::read(&request.body)?;
             let digest = guest.accept_permit(node, &permit)?;
             self.peers.discovery.touch(node);
-            let has = self.pieces.offers(guest, node, &digest).await;
+            let has = if call == Call::FetchPermitted {
+                self.pieces.offers_as_head(&digest).await
+            } else {
+                self.pieces.offers(guest, node, &digest).await
+            };
             let permit = guest.permits.own(&digest).map(|(_, own)| own.to_string());
             return Some(calls::ShowPermit::respond(&PermitResponse { has, permit }));
         }

@@ -52,11 +52,9 @@ impl Downloader {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let attempts = Attempts::default();
-        let held = self.find_first_holder(repository, digest, &attempts).await?;
-        let holder = held.as_ref().map(|(member, _)| member);
-        // One member may fetch the blob for all others. Prefer that member as the sender.
-        let fetched = self.pieces.fetcher_for_all(repository, digest, holder).await;
-        let Some((sender, size)) = fetched.or(held) else { return Ok(None) };
+        let Some((sender, size)) = self.first_sender(repository, digest, &attempts).await? else {
+            return Ok(None);
+        };
         let mut pieces = None;
         // Use no exchange if an earlier download had wrong bytes: with a single sender, it is clear who is responsible.
         let is_exchangeable = size >= EXCHANGED_BYTES_MIN
@@ -92,6 +90,25 @@ impl Downloader {
             attempts: download.attempts.clone(),
             bytes: download.into_stream(),
         })))
+    }
+
+    /// The member from which the download of a blob begins, and the size of the blob.
+    async fn first_sender(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        attempts: &Attempts,
+    ) -> Result<Option<(Member, u64)>, SourceError> {
+        // After wrong bytes, only a search avoids the member that may have sent them.
+        if !self.has_suspects(digest)
+            && let Some(head) = Box::pin(self.pieces.fetch_at_head(repository, digest)).await
+        {
+            return Ok(Some(head));
+        }
+        let held = self.find_first_holder(repository, digest, attempts).await?;
+        let holder = held.as_ref().map(|(member, _)| member);
+        // One member may fetch the blob for all others. Prefer that member as the sender.
+        Ok(self.pieces.fetcher_for_all(repository, digest, holder).await.or(held))
     }
 
     /// Finds another member to send the `rest` of a blob. `tried` has the labels (display names) of the members to

@@ -243,9 +243,10 @@ impl Running {
             Call::ChooseDeltaSender => self.downloader.answer_delta_sender(member, body),
             Call::TakeTicket => {
                 let asked = calls::TakeTicket::read(body).ok_or(Error::NameUnknown)?;
-                let ticket = self.pieces.queues.answer(*node, &asked.repository).ok_or(Error::NameUnknown)?;
+                let ticket = self.pieces.queues.answer(*node, asked).ok_or(Error::NameUnknown)?;
                 Ok(calls::TakeTicket::respond(&ticket))
             }
+            Call::TakeImageTicket => self.answer_image_ticket(node, request).ok_or(Error::NameUnknown),
             Call::ElectFetcher => Ok(self.pieces.election.on_request(*node, request)),
             Call::FetchBlob => {
                 let asked = calls::FetchBlob::read(body).ok_or(Error::NameUnknown)?;
@@ -284,6 +285,7 @@ impl Running {
             Call::Rotate
             | Call::ShowUpload
             | Call::ShowPermit
+            | Call::FetchPermitted
             | Call::SendAccounts
             | Call::ListAccounts
             | Call::ShowOwnAccounts
@@ -295,6 +297,12 @@ impl Running {
             | Call::ListReferrers
             | Call::ReadDelta => Ok(Response::unknown()),
         }
+    }
+
+    /// Gives an agent or guest the last place in a chain; `None` if the request is invalid or the queue is full.
+    pub(crate) fn answer_image_ticket(&self, node: &NodeId, request: &Request) -> Option<Response> {
+        let asked = calls::TakeImageTicket::read(&request.body)?;
+        Some(calls::TakeImageTicket::respond(&self.pieces.queues.answer_cache(*node, asked)?))
     }
 
     /// The tags of images that this node shares from the container engines on its machine.
