@@ -111,8 +111,22 @@ fn a_rename_goes_on_after_a_power_cut_in_each_phase() {
                 assert_ne!(join(scene.ask_to(0, "rename", APP, NEW), crash).await.0.status, 200);
                 scene.wait(10).await;
                 scene.ask_to(1, "rename", NEW, APP).await.expect(503);
+                let (whole, partial) = if phase == "copying" { (APP, NEW) } else { (NEW, APP) };
+                let reader = scene.group.host(1);
+                let tags =
+                    async |name| reader.admin("GET", &format!("repositories/{name}/tags"), Value::Null).await;
+                tags(partial).await.expect(503);
+                let listed = tags(whole).await;
+                if listed.status != 503 {
+                    assert_eq!(listed.expect(200).json()["tags"].as_array().unwrap().len(), TAGS.len());
+                }
+                if reader.view().unwrap().member().unwrap().is_none() {
+                    let catalog = reader.admin("GET", "repositories", Value::Null).await.expect(200).json();
+                    assert!(catalog.to_string().contains(whole) && !catalog.to_string().contains(partial));
+                }
                 scene.group.heal().await.unwrap();
                 scene.expect_only_under(NEW, APP).await;
+                assert_eq!(scene.ask_to(1, "rename", APP, NEW).await.expect(200).json()["was_done"], true);
             });
         }
     }

@@ -56,7 +56,7 @@ pub use shared_keys::{SharedKeys, key_row, keys_in};
 pub use signature_tag::{is_cosign_tag, signature_subject, signature_tags};
 pub use statistics::Content;
 pub use storage::expiry::GuessedTimes;
-pub use storage::holds::{Admission, hold_key};
+pub use storage::holds::{Admission, Phase, hold_key};
 pub use storage::index_duties::IndexDuty;
 pub use storage::interrupted::download_subject;
 pub use storage::write::with_its_indexes;

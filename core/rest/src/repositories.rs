@@ -39,6 +39,9 @@ pub struct Renamed {
     pub tags: u64,
     /// Tags that a member has pushed to the old name while it was cut off. They are in the bin of that name.
     pub in_bin: Vec<Tag>,
+    /// Whether the rename had ended before this request.
+    #[serde(default)]
+    pub was_done: bool,
 }
 
 /// The result of cancelling a rename.

@@ -216,7 +216,11 @@ pub(super) async fn rename(call: &mut Call<'_>) -> Result<Response<ResponseBody>
     call.require(&from, Action::Pull)?;
     call.require(&to, Action::Push)?;
     let renamed = call.gate().rename(&call.context(&from), &call.context(&to)).await?;
-    json::<op::RenameRepository>(&Renamed { tags: renamed.tags, in_bin: renamed.in_bin })
+    json::<op::RenameRepository>(&Renamed {
+        tags: renamed.tags,
+        in_bin: renamed.in_bin,
+        was_done: renamed.was_done,
+    })
 }
 
 /// `POST rename/cancel?repository=`

@@ -30,7 +30,7 @@ the command names those that cover only one of the two names.
 
 Pushes to both names wait for the rename. Ctrl-C undoes it, unless the new name is
 complete. After a crash the node goes on with it, and the same command waits for
-its end. To undo it later, rename the repository back.")]
+its end, or confirms it. To undo it later, rename the repository back.")]
 pub(crate) struct Rename {
     /// The repository
     repository: Target,
@@ -62,15 +62,16 @@ impl Rename {
         let (from, to) = (self.repository.whole()?, self.to.whole()?);
         let mut client = self.node.connect().await?;
         let rules = rules_and_grants(&mut client, [from, to]).await?;
-        let Renamed { tags, in_bin } = match self.rename(&mut client, from, &NewName { to: to.clone() }).await
-        {
-            Ok(renamed) => renamed,
-            Err(failure) if failure.exit == Exit::Unreachable => {
-                return Err(failure
-                    .hint("the node goes on with a rename that has begun; the same command waits for it"));
-            }
-            Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
-        };
+        let Renamed { tags, in_bin, was_done } =
+            match self.rename(&mut client, from, &NewName { to: to.clone() }).await {
+                Ok(renamed) => renamed,
+                Err(failure) if failure.exit == Exit::Unreachable => {
+                    return Err(failure.hint(
+                        "the node goes on with a rename that has begun; the same command waits for it",
+                    ));
+                }
+                Err(failure) => return Err(missing::explain(&mut client, &self.repository, failure).await),
+            };
         let only_for = |one, other| {
             let rules = rules.iter().filter(|rule| rule.covers(one) && !rule.covers(other));
             Vec::from_iter(rules.map(Coverage::described))
@@ -78,10 +79,16 @@ impl Rename {
         let (lost, gained) = (only_for(from, to), only_for(to, from));
         if self.node.json {
             output::json(&json!({
-                "from": from, "to": to, "tags": tags, "in_bin": in_bin, "no_longer_apply": lost, "now_apply": gained,
+                "from": from, "to": to, "tags": tags, "in_bin": in_bin, "was_done": was_done,
+                "no_longer_apply": lost, "now_apply": gained,
             }))?;
         } else {
-            output::line(&format!("renamed {from} to {to}, with {}", output::count(tags, "tag")))?;
+            let count = output::count(tags, "tag");
+            output::line(&if was_done {
+                format!("{from} is already renamed to {to}, which has {count}")
+            } else {
+                format!("renamed {from} to {to}, with {count}")
+            })?;
             lost.iter()
                 .for_each(|rule| output::note(&format!("no longer applies: {}", output::visible(rule))));
             gained.iter().for_each(|rule| output::note(&format!("now applies: {}", output::visible(rule))));

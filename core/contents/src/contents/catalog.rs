@@ -23,7 +23,8 @@ impl Contents {
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Checked<Page<RepositoryName>>, Error>> {
         // `|_| true` selects every kind of source.
-        self.list_of_repositories(self.stored.search_with(|_| true, caller, terms, n, last))
+        let list = self.list_of_repositories(self.stored.search_with(|_| true, caller, terms, n, last));
+        self.without_partial::<RepositoryName>(|name| name, list)
     }
 
     /// All repositories, read with the permissions of an administrator.

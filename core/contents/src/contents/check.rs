@@ -2,7 +2,7 @@
 //!
 //! Members are the nodes that together form a registry, as a cluster (with a leader) or as a swarm (without one).
 
-use dockless_local::{Checked, Completeness, Error, Freshness, NamesError};
+use dockless_local::{Checked, Completeness, Error, Freshness, NamesError, Page};
 use dockless_oci::RepositoryName;
 use dockless_runtime::BoxFuture;
 
@@ -56,6 +56,36 @@ impl Contents {
                 (Err(Error::NameUnknown | Error::Unavailable(_)), Err(gap)) => Err(gap),
                 (found, completeness) => Ok(Checked::new(found?, completeness)),
             }
+        })
+    }
+
+    /// Calls `read` for a list of tags that a client gets, which must not be the part that a rename has moved so far.
+    pub(super) fn unless_renaming<'a, T: Send + 'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        read: BoxFuture<'a, Result<T, Error>>,
+    ) -> BoxFuture<'a, Result<T, Error>> {
+        Box::pin(async move {
+            // A phase may end or begin during the read.
+            let before = self.local.require_all_tags(repository);
+            let list = read.await;
+            before.and(self.local.require_all_tags(repository)).and(list)
+        })
+    }
+
+    /// Leaves the repositories out of a page that a rename is filling or emptying.
+    pub(super) fn without_partial<'a, T: Send + 'a>(
+        &'a self,
+        name: fn(&T) -> &RepositoryName,
+        read: BoxFuture<'a, Result<Checked<Page<T>>, Error>>,
+    ) -> BoxFuture<'a, Result<Checked<Page<T>>, Error>> {
+        Box::pin(async move {
+            let list = read.await?;
+            let partial = self.local.partial_repositories()?;
+            Ok(list.map(|mut page| {
+                page.items.retain(|item| !partial.contains(name(item)));
+                page
+            }))
         })
     }
 

@@ -197,7 +197,8 @@ impl Contents {
         limit: usize,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Checked<Page<Listed>>, Error>> {
-        self.list_of_repositories(self.list_page(caller, query, limit, last))
+        let list = self.list_of_repositories(self.list_page(caller, query, limit, last));
+        self.without_partial::<Listed>(|listed| &listed.name, list)
     }
 
     fn list_page<'a>(

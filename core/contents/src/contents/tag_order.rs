@@ -138,6 +138,6 @@ impl Contents {
             let (elsewhere, completeness) = self.tags_of_sources(context).await.with_gap();
             Checked::new(page_with(elsewhere).await, completeness)
         };
-        self.list_of_tags(&context.repository, Box::pin(list))
+        self.unless_renaming(&context.repository, self.list_of_tags(&context.repository, Box::pin(list)))
     }
 }

@@ -21,6 +21,15 @@ impl Contents {
         n: Option<usize>,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Checked<Page<Tag>>, Error>> {
+        self.unless_renaming(&context.repository, self.present_tags(context, n, last))
+    }
+
+    fn present_tags<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        n: Option<usize>,
+        last: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Checked<Page<Tag>>, Error>> {
         let read = async move {
             let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
             let here = self.tags_here(&context.repository, limit, last);
@@ -40,7 +49,7 @@ impl Contents {
         n: Option<usize>,
         last: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Page<Tag>, Error>> {
-        Box::pin(async move { Ok(self.tags(context, n, last).await?.with_gap().0) })
+        Box::pin(async move { Ok(self.present_tags(context, n, last).await?.with_gap().0) })
     }
 
     /// The tags that the sources have, unsorted. [`Error::NameUnknown`] if none has the repository.

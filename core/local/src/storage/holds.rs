@@ -9,6 +9,7 @@ use std::time::Duration;
 use dockless_meta::RowKind;
 use dockless_oci::RepositoryName;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::LocalStorage;
 use crate::actor::Actor;
@@ -22,6 +23,45 @@ const DRAINED_WITHIN: Duration = Duration::from_secs(20);
 
 /// The polling interval of both waits.
 const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// How far a rename is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// The members are being asked to hold the repositories. Nothing has changed.
+    Holding,
+    /// The old name is complete, and the new one has only copies.
+    Copying,
+    /// The new name is complete, and the old one is being deleted.
+    Deleting,
+    /// The old name is complete, and the copies are being deleted.
+    Undoing,
+}
+
+/// What readers need of the record of a rename.
+#[derive(Deserialize)]
+struct Progress {
+    from: RepositoryName,
+    to: RepositoryName,
+    phase: Phase,
+    is_copy: bool,
+}
+
+impl Progress {
+    fn decode(text: &str) -> Result<Self, Error> {
+        serde_json::from_str(text)
+            .map_err(|error| Error::Internal(format!("the record of a rename is invalid: {error}")))
+    }
+
+    /// The name that has only some of the images.
+    fn partial_name(&self) -> Option<&RepositoryName> {
+        match self.phase {
+            Phase::Holding => None,
+            Phase::Copying | Phase::Undoing => Some(&self.to),
+            Phase::Deleting => Some(&self.from),
+        }
+    }
+}
 
 /// The number of running changes in each repository that has some.
 #[derive(Default)]
@@ -65,12 +105,31 @@ impl LocalStorage {
             }
             drop(admission);
             if clock.monotonic() >= deadline {
-                return Err(Error::Unavailable(format!(
-                    "a rename is at work in {repository}: try again when it has ended"
-                )));
+                return Err(renaming(repository));
             }
             clock.sleep(POLL_EVERY).await;
         }
+    }
+
+    /// The repositories that a rename is filling or emptying. The catalog leaves them out.
+    pub fn partial_repositories(&self) -> Result<Vec<RepositoryName>, Error> {
+        let mut names = Vec::new();
+        for text in self.view()?.rows_below(RowKind::Hold.prefix())?.values() {
+            names.extend(Progress::decode(text)?.partial_name().cloned());
+        }
+        Ok(names)
+    }
+
+    /// Fails if a repository may have only some of its tags because of a rename.
+    pub fn require_all_tags(&self, repository: &RepositoryName) -> Result<(), Error> {
+        let Some(text) = self.view()?.row(&hold_key(repository))? else { return Ok(()) };
+        let progress = Progress::decode(&text)?;
+        // This member may have missed the start of the next phase.
+        let may_be_behind = progress.is_copy && matches!(progress.phase, Phase::Holding | Phase::Copying);
+        if may_be_behind || progress.partial_name() == Some(repository) {
+            return Err(renaming(repository));
+        }
+        Ok(())
     }
 
     /// Waits for the changes that were admitted before the repository was held.
@@ -87,4 +146,8 @@ impl LocalStorage {
         }
         Ok(())
     }
+}
+
+fn renaming(repository: &RepositoryName) -> Error {
+    Error::Unavailable(format!("a rename is at work in {repository}: try again when it has ended"))
 }

@@ -20,9 +20,15 @@ const DIGESTS_PER_ROW: usize = 500;
 /// The number of rows in one page.
 const ROWS_PER_PAGE: usize = 20;
 
-#[derive(Deserialize, Serialize)]
+/// The number of images in the row of a rename.
+const MOVED_IMAGES_MAX: usize = 16;
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
 struct Row {
     digests: Vec<Digest>,
+    /// In a swarm, the stamp of the purge's tombstones; otherwise 0.
+    tombstone_ms: u64,
 }
 
 /// The content of all rows.
@@ -95,18 +101,32 @@ fn with_later_names(view: &View, repository: &RepositoryName) -> Result<BTreeSet
 }
 
 impl Bin {
-    /// Records a rename, because earlier backups have the images under a name that later purges do not use.
+    /// Records a rename, because earlier backups have the images under a name that later purges do not use. The row
+    /// has some of the `images`, by which a repeated request recognises the repository.
     pub(crate) async fn remember_rename(
         &self,
         from: &RepositoryName,
         to: &RepositoryName,
+        images: &[Digest],
     ) -> Result<(), Error> {
         let key = format!("{}{to}", renames_prefix(from));
-        // The change is refused if the row exists.
-        self.local
-            .change_rows(vec![AccountChange { key, before: None, after: Some("{}".to_owned()) }])
-            .await?;
+        let before = self.local.view()?.row(&key)?;
+        let digests = images.iter().take(MOVED_IMAGES_MAX).cloned().collect();
+        let after = Some(json!(Row { digests, tombstone_ms: 0 }).to_string());
+        if before != after {
+            self.local.change_rows(vec![AccountChange { key, before, after }]).await?;
+        }
         Ok(())
+    }
+
+    /// Some images of the latest rename between two names; empty if there was none.
+    pub(crate) fn moved_images(
+        &self,
+        from: &RepositoryName,
+        to: &RepositoryName,
+    ) -> Result<Vec<Digest>, Error> {
+        let row = self.local.view()?.row(&format!("{}{to}", renames_prefix(from)))?;
+        Ok(row.as_deref().map(decode).transpose()?.map(|row| row.digests).unwrap_or_default())
     }
 
     /// Records the manifests and blobs that a purge has removed.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dockless_access::Action;
 use dockless_fetch::RequestContext;
-use dockless_local::{Actor, Error, Freshness, Manifest, scan};
+use dockless_local::{Actor, Error, Freshness, Manifest, Phase, scan};
 use dockless_meta::{BinScope, ManifestRecord};
 use dockless_oci::{Digest, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, Job, entropy::hex_id};
@@ -18,7 +18,7 @@ use super::Gate;
 use super::copy::Original;
 use crate::dated_tags::DatedTags;
 use crate::operations::Task;
-use crate::operations::holds::{Holds, Phase, Record, Renamed};
+use crate::operations::holds::{Holds, Record, Renamed};
 use crate::registry::Registry;
 
 /// The time limit for one step of deleting a name. Steps are repeated until the repository is empty.
@@ -39,8 +39,8 @@ struct TagTarget {
 type Tags = BTreeMap<Tag, TagTarget>;
 
 impl<'a> Gate<'a> {
-    /// Moves all images of `from` to `to`, with their signatures and push times. Joins that rename if it is running.
-    /// Dropping the future does not stop it.
+    /// Moves all images of `from` to `to`, with their signatures and push times. Joins that rename if it is running,
+    /// and confirms it if it has ended. Dropping the future does not stop it.
     pub fn rename(
         self,
         from: &'a RequestContext,
@@ -63,7 +63,10 @@ impl<'a> Gate<'a> {
                 is_cancelled: false,
             };
             holds.insert(&record).await?;
-            start(registry, &record).outcome().await
+            match start(registry, &record).outcome().await {
+                Err(Error::NameUnknown) => Box::pin(confirm(registry, &record)).await,
+                outcome => outcome,
+            }
         })
     }
 
@@ -162,7 +165,25 @@ async fn effect(registry: &Registry, Record { from, to, .. }: &Record) -> Result
     if new.is_empty() {
         return Err(Error::NameUnknown);
     }
-    Ok(Renamed { tags: new.tags.len() as u64, in_bin: Vec::new() })
+    Ok(Renamed { tags: new.tags.len() as u64, in_bin: Vec::new(), was_done: false })
+}
+
+/// The result of an earlier rename between the same names, for a request that has found the old name empty. It counts
+/// only while the new name has an image that it moved.
+async fn confirm(registry: &Registry, record: &Record) -> Result<Renamed, Error> {
+    let Record { from, to, .. } = record;
+    let moved = registry.bin().moved_images(from, to)?;
+    if moved.is_empty() {
+        return Err(Error::NameUnknown);
+    }
+    let renamed = effect(registry, record).await?;
+    let view = registry.local.view()?;
+    for image in &moved {
+        if view.manifest_head(to, image)?.is_some() {
+            return Ok(Renamed { was_done: true, ..renamed });
+        }
+    }
+    Err(Error::NameUnknown)
 }
 
 /// The steps of a rename that this node runs. They have the owner's permissions, because they outlast the request.
@@ -383,7 +404,7 @@ impl Rename {
         if let Some(tag) = Snapshot::of(registry, from).await?.tag_missing_in(&new) {
             return Err(Error::Denied(format!("{from}:{tag} has an image that {to}:{tag} lacks")));
         }
-        registry.bin().remember_rename(from, to).await?;
+        registry.bin().remember_rename(from, to, &new.images).await?;
         let began_ms = registry.local.runtime.clock.unix_ms();
         Actor::deleting_at(began_ms).run(self.delete(from)).await?;
         let mut deleted = registry.bin().list(&BinScope::Repository(from.clone()), &|_| true).await?.images;

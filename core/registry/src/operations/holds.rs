@@ -10,7 +10,7 @@ use std::time::Duration;
 use dockless_contents::jobs::{
     Jobs, Question, Rank, RepositoryQuestion, Topology, Unanswered, Worker, Workers,
 };
-use dockless_local::{Error, LocalStorage, hold_key};
+use dockless_local::{Error, LocalStorage, Phase, hold_key};
 use dockless_meta::{AccountChange, RowKind};
 use dockless_oci::{RepositoryName, Tag};
 use dockless_runtime::timeout;
@@ -30,20 +30,6 @@ const ASK: Question<(Request, Record), Answer> = Question::new("hold", HELD_WITH
 const ASK_SEPARATE: RepositoryQuestion<(Request, Record), Answer> =
     RepositoryQuestion::new("hold", HELD_WITHIN);
 
-/// How far a rename is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Phase {
-    /// The members are being asked to hold the repositories. Nothing has changed.
-    Holding,
-    /// The old name is complete, and the new one has only copies.
-    Copying,
-    /// The new name is complete, and the old one is being deleted.
-    Deleting,
-    /// The old name is complete, and the copies are being deleted.
-    Undoing,
-}
-
 /// A recorded rename.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
@@ -52,7 +38,7 @@ pub(crate) struct Record {
     pub(crate) to: RepositoryName,
     /// The id of the member that runs it.
     pub(crate) runner: String,
-    /// Current only in the ledger of the runner.
+    /// A copy is behind if its member has missed the start of a phase.
     pub(crate) phase: Phase,
     /// Whether the runner has another ledger.
     pub(crate) is_copy: bool,
@@ -81,6 +67,8 @@ pub struct Renamed {
     pub tags: u64,
     /// Tags that a member without the hold has pushed too late to be copied. They are in the old name's recycle bin.
     pub in_bin: Vec<Tag>,
+    /// Whether the rename had ended before the request.
+    pub was_done: bool,
 }
 
 /// Each is answered with an [`Answer`].
@@ -314,7 +302,12 @@ impl Holds {
                 return Err(Error::Unavailable("it is behind the cluster".to_owned()));
             }
             (Request::Hold, None) => self.hold_copy(member, record).await?,
-            (Request::Hold, Some(_)) => self.drain(record).await?,
+            (Request::Hold, Some(copy)) => {
+                if copy.is_copy && copy.runner == member {
+                    self.update(&copy, |copy| Some(Record { phase: record.phase, ..copy })).await?;
+                }
+                self.drain(record).await?;
+            }
             (Request::Release, Some(copy)) if copy.is_copy && copy.runner == member => {
                 self.update(&copy, |_| None).await?;
             }

@@ -359,6 +359,19 @@ fn a_rename_does_not_mix_with_untagged_images() {
 }
 
 #[test]
+fn a_repeated_rename_is_confirmed_while_the_new_name_has_its_images() {
+    let machine = Machine::memory(Settings::default());
+    let rename = |from, to| machine.run(machine.registry.owner_gate().rename(&context(from), &context(to)));
+    machine.push_layers("old", Some("a"), &[b"ours"]);
+    assert!(!rename("old", "app").unwrap().was_done);
+    assert!(rename("old", "app").unwrap().was_done);
+    assert_eq!(rename("never", "app"), Err(Error::NameUnknown));
+    machine.remove_repository();
+    machine.push_layers("app", Some("a"), &[b"theirs"]);
+    assert_eq!(rename("old", "app"), Err(Error::NameUnknown));
+}
+
+#[test]
 fn deleted_images_make_room_in_a_quota_and_need_room_to_return() {
     let quotas =
         vec![Quota { repositories: vec![Pattern::parse("app").unwrap()], bytes: 15_000, each: false }];
