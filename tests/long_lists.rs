@@ -107,16 +107,14 @@ async fn long_lists_of_tags_and_of_the_bin_have_each_entry_once() {
     run(&node, "rm app --yes").expect(0);
     assert_eq!(run(&node, "bin ls").expect(0).stdout.lines().count(), 1_101);
     assert_eq!(distinct(&run(&node, "bin ls --json").expect(0).json()["images"], "/tag"), 1_100);
-
-    let page = async |after: &str| {
-        let path = format!("/api/v1/bin?after={}", after.replace(' ', "%20").replace('#', "%23"));
-        node.client().get(&path).send().await.expect(200).json()
-    };
-    let first = page("").await;
-    let next = first["next"].as_str().unwrap();
-    let (kept, forgotten) = (page(next).await, page(next).await);
-    assert_eq!(distinct(&kept["images"], "/tag"), 100);
-    assert_eq!(kept, forgotten, "a cursor outlives the sorted list");
+    let restored = run(&node, "bin restore app --json").expect(0).json();
+    assert_eq!(
+        (distinct(&restored["restored"], "/tag"), &restored["omitted"]["restored"]),
+        (1_000, &json!(100))
+    );
+    run(&node, "rm app --yes").expect(0);
+    let purged = run(&node, "bin purge app --yes").expect(0).stdout;
+    assert!(purged.lines().count() == 1_002 && purged.contains("purged 100 more images"), "{purged}");
 }
 
 #[tokio::test]

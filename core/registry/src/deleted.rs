@@ -5,6 +5,7 @@
 //! that stored the images. All members are therefore asked. In a *cluster*, the members replicate one ledger, so they
 //! have the same bin entries, but each member has its own files.
 
+mod batches;
 mod entries;
 mod members;
 mod pages;
@@ -31,7 +32,6 @@ use serde::{Deserialize, Serialize};
 use self::entries::{Entries, restore_times};
 pub(crate) use self::members::BinMembers;
 pub use self::pages::BinCursor;
-pub(crate) use self::pages::SortedLists;
 pub use self::purge::Purged;
 pub(crate) use self::purge::Purges;
 pub use self::purge_notices::{CachedContent, PurgeNotice};
@@ -71,7 +71,7 @@ impl DeletedImage {
 /// A listing of the bin.
 #[derive(Debug)]
 pub struct BinContents {
-    /// The deleted images, the latest deletion first.
+    /// The deleted images.
     pub images: Vec<DeletedImage>,
     /// The members that have not answered, each with the reason.
     pub missing: Vec<String>,
@@ -95,14 +95,13 @@ pub struct Bin {
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) members: Arc<BinMembers>,
     pub(crate) authors: Arc<Authors>,
-    pub(crate) sorted: Arc<SortedLists>,
     pub(crate) pusher: Arc<Pusher>,
     pub(crate) retention: Arc<RetentionRules>,
     pub(crate) purges: Arc<Purges>,
 }
 
 impl Bin {
-    /// The deleted images of the repositories that `is_visible` accepts.
+    /// The deleted images of the repositories that `is_visible` accepts, the latest deletion first.
     pub fn list<'a>(
         &'a self,
         scope: &'a BinScope,
@@ -147,7 +146,12 @@ impl Bin {
         scope: &BinScope,
         is_visible: &(dyn Fn(&RepositoryName) -> bool + Sync),
     ) -> Result<(Entries, Vec<String>), Error> {
-        let (mut all, missing) = self.members.entries(scope, is_visible).await?;
+        let (all, missing) = self.members.entries(scope, is_visible).await?;
+        Ok((self.merge(all).await?, missing))
+    }
+
+    /// Merges the entries of several members, without those that are outdated.
+    async fn merge(&self, mut all: Vec<BinEntry>) -> Result<Entries, Error> {
         let mut repositories = BTreeSet::from_iter(all.iter().map(|entry| entry.repository.clone()));
         // Mirrored repositories are left out: a mirror deletes only cached copies.
         repositories.retain(|name| !self.fetcher.sources.is_mirrored(name));
@@ -163,7 +167,7 @@ impl Bin {
                 entries.add(entry);
             }
         }
-        Ok((entries, missing))
+        Ok(entries)
     }
 }
 

@@ -207,7 +207,6 @@ impl Registry {
             local: local.clone(),
             fetcher: fetcher.clone(),
             members: Arc::new(members),
-            sorted: Arc::default(),
             authors: views.shared.authors.clone(),
             pusher: pusher.clone(),
             retention: retention.clone(),

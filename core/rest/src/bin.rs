@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// A page of the bin.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BinPage {
-    /// The latest deletion first.
+    /// The list begins with the 1,000 latest images, the latest first. The others follow by repository.
     pub images: Vec<DeletedImage>,
     /// The `after` of the next page; absent on the last one.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -57,7 +57,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
             }
         } @else {
             table {
-                caption { "Deleted images, the latest first. They go earlier if the disk is short." }
+                caption { "Deleted images: the 1,000 latest first, then the others by repository. They go earlier if the disk is short." }
                 thead { tr {
                     th scope="col" { "Image" } th scope="col" { "Deleted (UTC)" }
                     th scope="col" class="wide" { "Kept until" } th scope="col" { "Undo" }

@@ -9,7 +9,7 @@ use crate::bin::{BinContent, BinEntry, blob_prefix, entries_prefix, text_key};
 use crate::error::LedgerError;
 use crate::row_kind::RowKind;
 use crate::rows::{self, key};
-use crate::tables::Table;
+use crate::tables::{RANGE_ROWS_MAX, Table};
 
 /// Selects the repositories whose bin entries are read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +55,27 @@ impl BinView<'_> {
         // The bin is stored in the accounts table, which also holds rows other than accounts.
         let rows = self.0.accounts(&prefix, after, limit)?;
         Ok(rows.iter().map(|(_, value)| BinEntry::decode(value.as_bytes())).collect::<Result<_, _>>()?)
+    }
+
+    /// The entries of a manifest, with at most `tags_max` of its tags.
+    pub fn entries_of_manifest(
+        self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        tags_max: usize,
+    ) -> Result<Vec<BinEntry>, LedgerError> {
+        let prefix = entries_prefix(repository, digest);
+        let mut rows = self.0.accounts(&format!("{prefix}:"), None, tags_max)?;
+        // `;` sorts after the `:` of tags, and before the other kinds.
+        rows.extend(self.0.accounts(&prefix, Some(&format!("{prefix};")), RANGE_ROWS_MAX)?);
+        Ok(rows.iter().map(|(_, value)| BinEntry::decode(value.as_bytes())).collect::<Result<_, _>>()?)
+    }
+
+    /// The first repositories whose bins have a blob.
+    pub fn blob_holders(self, digest: &Digest, limit: usize) -> Result<Vec<RepositoryName>, LedgerError> {
+        let prefix = blob_prefix(digest);
+        let rows = self.0.accounts(&prefix, None, limit)?;
+        Ok(rows.iter().filter_map(|(key, _)| RepositoryName::parse(&key[prefix.len()..]).ok()).collect())
     }
 
     /// Whether a repository has an entry for a manifest or blob.

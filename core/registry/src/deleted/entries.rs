@@ -70,11 +70,7 @@ impl Entries {
 
     /// If `entry` is a signature or another referrer that was deleted together with its subject, returns the subject.
     fn deleted_with(&self, entry: &BinEntry) -> Option<Digest> {
-        let subject = match &entry.content {
-            BinContent::Tag { tag, .. } => signature_subject(tag)?,
-            BinContent::Manifest { subject, .. } => subject.clone()?,
-            _ => return None,
-        };
+        let subject = subject_of(entry)?;
         let is_together = |other: &BinEntry| other.time.deleted_ms() == entry.time.deleted_ms();
         self.of(&entry.repository, &subject).iter().any(is_together).then_some(subject)
     }
@@ -89,19 +85,25 @@ impl Entries {
         })
     }
 
+    /// The entries of tags and untagged images.
+    fn listed(&self) -> impl Iterator<Item = &BinEntry> {
+        self.all().filter(|entry| self.deleted_with(entry).is_none()).filter(|entry| match &entry.content {
+            BinContent::Tag { .. } => true,
+            BinContent::Manifest { is_scan: false, .. } => !self.is_covered(entry),
+            _ => false,
+        })
+    }
+
+    /// The tags and untagged images with the keys of their entries, in that order.
+    pub(super) fn images_by_key(&self, grace_ms: u64) -> Vec<(String, DeletedImage)> {
+        let mut images = Vec::from_iter(self.listed().map(|entry| (entry.key(), image(entry, grace_ms))));
+        images.sort_by(|(one, _), (other, _)| one.cmp(other));
+        images
+    }
+
     /// The tags and untagged images, the latest deletion first.
     pub(super) fn images(&self, grace_ms: u64) -> Vec<DeletedImage> {
-        let mut images = Vec::new();
-        for entry in self.all().filter(|entry| self.deleted_with(entry).is_none()) {
-            let is_listed = match &entry.content {
-                BinContent::Tag { .. } => true,
-                BinContent::Manifest { is_scan: false, .. } => !self.is_covered(entry),
-                _ => false,
-            };
-            if is_listed {
-                images.push(image(entry, grace_ms));
-            }
-        }
+        let mut images = Vec::from_iter(self.listed().map(|entry| image(entry, grace_ms)));
         images.sort_by_cached_key(|image| {
             (
                 Reverse(image.deleted_ms),
@@ -134,6 +136,15 @@ impl Entries {
             (Reference::Digest(digest), _) => *digest == entry.digest,
         };
         self.all().filter(is_named).map(|entry| entry.digest.clone()).collect()
+    }
+}
+
+/// The manifest to which a signature tag or a referrer belongs.
+pub(super) fn subject_of(entry: &BinEntry) -> Option<Digest> {
+    match &entry.content {
+        BinContent::Tag { tag, .. } => signature_subject(tag),
+        BinContent::Manifest { subject, .. } => subject.clone(),
+        _ => None,
     }
 }
 

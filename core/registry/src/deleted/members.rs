@@ -26,13 +26,16 @@ const PAGE: usize = 3_000;
 const ENTRIES_MAX: usize = 500_000;
 
 /// The number of members that are asked concurrently.
-const MEMBERS_AT_ONCE: usize = 64;
+pub(super) const MEMBERS_AT_ONCE: usize = 64;
 /// The timeout for one query to one member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// The timeout for all caches together, which is short because a laptop may have been closed a moment ago.
 const CACHES_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 const LIST: Question<List, Page> = Question::new("bin/list", ANSWER_WITHIN);
+/// Asks for the entries of some manifests. Release 0.4.0 refuses it.
+const RELATED: Question<BTreeSet<(RepositoryName, Digest)>, Vec<BinEntry>> =
+    Question::new("bin/related", ANSWER_WITHIN);
 /// Asks for the media type and the text of a manifest, if the repository or its bin has it.
 const MANIFEST: Question<ReadManifest, Option<(String, String)>> =
     Question::new("bin/manifest", ANSWER_WITHIN);
@@ -52,6 +55,8 @@ const HOLDERS_MAX: usize = 64;
 struct List {
     scope: BinScope,
     after: Option<String>,
+    /// Release 0.4.0 neither sends nor reads it.
+    limit: Option<usize>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -93,10 +98,10 @@ struct Remains {
 
 /// One page of a bin's entries. Entries for blobs are left out.
 #[derive(Serialize, Deserialize)]
-struct Page {
-    entries: Vec<BinEntry>,
+pub(super) struct Page {
+    pub(super) entries: Vec<BinEntry>,
     /// The `after` of the query for the next page; `None` on the last page.
-    next: Option<String>,
+    pub(super) next: Option<String>,
 }
 
 /// Queries the bins of all members. Besides its result, each query method returns the members that did not answer, as
@@ -142,13 +147,13 @@ impl BinMembers {
 
     /// The entries of the deletions that the caches of a swarm have accepted. The member that confirms such a deletion
     /// may never have had the image, so at first only the cache has an entry. Caches that do not answer are left out.
-    async fn deleted_at_caches(&self, repository: &RepositoryName) -> Vec<BinEntry> {
+    pub(super) async fn deleted_at_caches(&self, repository: &RepositoryName) -> Vec<BinEntry> {
         if self.jobs.workers().topology != Topology::Swarm {
             return Vec::new();
         }
         let mut caches = self.others(repository);
         caches.retain(|member| member.rank == Rank::Cache && member.is_reachable);
-        let request = List { scope: BinScope::Repository(repository.clone()), after: None };
+        let request = List { scope: BinScope::Repository(repository.clone()), after: None, limit: None };
         let asking = self.ask_all(&LIST, &caches, &request);
         let answers = timeout(&*self.local.runtime.clock, CACHES_ANSWER_WITHIN, asking).await;
         let pages = answers.map(|(pages, _)| pages).unwrap_or_default();
@@ -166,14 +171,9 @@ impl BinMembers {
         let mut all = Vec::new();
         let mut after = None;
         loop {
-            let page = match member {
-                None => self.page(scope, after.as_deref())?,
-                Some(member) => {
-                    match LIST.ask(&self.jobs, member, &List { scope: scope.clone(), after }).await {
-                        Ok(page) => page,
-                        Err(why) => return Ok(Err(format!("{}: {why}", member.name))),
-                    }
-                }
+            let page = match self.page_of(member, scope, after, PAGE).await? {
+                Ok(page) => page,
+                Err(why) => return Ok(Err(why)),
             };
             all.extend(page.entries.into_iter().filter(|entry| is_visible(&entry.repository)));
             if all.len() > ENTRIES_MAX {
@@ -185,6 +185,31 @@ impl BinMembers {
             }
             tokio::task::yield_now().await;
         }
+    }
+
+    /// One page of [`BinMembers::entries_of`].
+    pub(super) async fn page_of(
+        &self,
+        member: Option<&Worker>,
+        scope: &BinScope,
+        after: Option<String>,
+        limit: usize,
+    ) -> Result<Result<Page, String>, Error> {
+        let Some(member) = member else { return self.page(scope, after.as_deref(), limit).map(Ok) };
+        let request = List { scope: scope.clone(), after, limit: Some(limit) };
+        Ok(LIST.ask(&self.jobs, member, &request).await.map_err(|why| format!("{}: {why}", member.name)))
+    }
+
+    /// The entries of some manifests at the members that answer, with only the first of very many tags. Without an
+    /// entry, a signature or platform is listed although its image is listed too.
+    pub(super) async fn related(
+        &self,
+        scope: &BinScope,
+        manifests: &BTreeSet<(RepositoryName, Digest)>,
+    ) -> Result<Vec<BinEntry>, Error> {
+        let (mut answers, _) = self.ask_all(&RELATED, &self.others_with_own_ledger(scope), manifests).await;
+        answers.push(self.own_related(manifests)?);
+        Ok(answers.into_iter().flatten().collect())
     }
 
     /// A manifest of the repository or of its bin.
@@ -302,7 +327,7 @@ impl BinMembers {
     }
 
     /// The other members that may have content of the repository.
-    fn others(&self, repository: &RepositoryName) -> Vec<Worker> {
+    pub(super) fn others(&self, repository: &RepositoryName) -> Vec<Worker> {
         let mut members = self.jobs.workers().others;
         // Keep unreachable members in the list, because this node cannot tell which repositories it shares with them.
         members.retain(|member| !member.is_reachable || self.jobs.shares_with(&member.id, repository));
@@ -310,7 +335,7 @@ impl BinMembers {
     }
 
     /// The other storage members of a swarm. Empty in a cluster, whose members have the same entries.
-    fn others_with_own_ledger(&self, scope: &BinScope) -> Vec<Worker> {
+    pub(super) fn others_with_own_ledger(&self, scope: &BinScope) -> Vec<Worker> {
         let workers = self.jobs.workers();
         if workers.topology != Topology::Swarm {
             return Vec::new();
@@ -334,9 +359,19 @@ impl BinMembers {
         (answers.answered.into_iter().map(|(_, answer)| answer).collect(), missing)
     }
 
-    fn page(&self, scope: &BinScope, after: Option<&str>) -> Result<Page, Error> {
-        let mut entries = self.local.view()?.bin().entries(scope, after, PAGE)?;
-        let next = if entries.len() == PAGE { entries.last().map(BinEntry::key) } else { None };
+    fn own_related(&self, manifests: &BTreeSet<(RepositoryName, Digest)>) -> Result<Vec<BinEntry>, Error> {
+        let view = self.local.view()?;
+        let tags_max = (PAGE / manifests.len().max(1)).max(1);
+        let mut entries = Vec::new();
+        for (repository, digest) in manifests {
+            entries.extend(view.bin().entries_of_manifest(repository, digest, tags_max)?);
+        }
+        Ok(entries)
+    }
+
+    fn page(&self, scope: &BinScope, after: Option<&str>, limit: usize) -> Result<Page, Error> {
+        let mut entries = self.local.view()?.bin().entries(scope, after, limit)?;
+        let next = if entries.len() == limit { entries.last().map(BinEntry::key) } else { None };
         entries.retain(|entry| !matches!(entry.content, BinContent::Blob { .. }));
         Ok(Page { entries, next })
     }
@@ -355,11 +390,15 @@ impl BinMembers {
 
     /// Starts to answer the questions of other members.
     pub(crate) fn answer_members(self: &Arc<Self>) {
-        LIST.answer(&self.jobs, self, |this, member, List { scope, after }| async move {
+        LIST.answer(&self.jobs, self, |this, member, List { scope, after, limit }| async move {
             this.catch_up().await?;
-            let mut page = this.page(&scope, after.as_deref())?;
+            let mut page = this.page(&scope, after.as_deref(), limit.unwrap_or(PAGE).clamp(1, PAGE))?;
             page.entries.retain(|entry| this.jobs.shares_with(&member, &entry.repository));
             Ok(page)
+        });
+        RELATED.answer(&self.jobs, self, |this, member, mut manifests| async move {
+            manifests.retain(|(repository, _)| this.jobs.shares_with(&member, repository));
+            Ok(this.own_related(&manifests)?)
         });
         MANIFEST.answer(&self.jobs, self, |this, member, ReadManifest { repository, digest }| async move {
             this.admit(&member, &repository).await?;
@@ -415,7 +454,7 @@ impl BinMembers {
         Ok(self.catch_up().await?)
     }
 
-    async fn catch_up(&self) -> Result<(), Error> {
+    pub(super) async fn catch_up(&self) -> Result<(), Error> {
         if let Some(cluster) = self.local.membership() {
             cluster.catch_up().await?;
         }

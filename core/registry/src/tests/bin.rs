@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::fixture::{Machine, context, image, name, on_both, tag};
 use crate::access::Pattern;
-use crate::{BinScope, CachedContent, Caller, Deletions, Restored, Settings};
+use crate::{BinCursor, BinScope, CachedContent, Caller, Deletions, Restored, Settings};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
@@ -219,6 +219,42 @@ fn the_bin_keeps_an_image_for_the_grace_period_and_leaves_only_its_name() {
         let keys = Vec::from_iter(rows.iter().map(|(key, _)| key.as_str()));
         assert_eq!(keys, ["last-removal/app", "last-removal/other"]);
     });
+}
+
+#[test]
+fn the_pages_of_a_long_bin_have_each_image_once_and_the_latest_first() {
+    let machine = Machine::memory(Settings::default());
+    machine.push_blob("app", b"{}");
+    // Signatures and manifests fall into other batches than their images and tags.
+    for number in 0..600 {
+        let manifest = image(&[], json!({ "annotations": { "n": number.to_string() } }));
+        for prefix in ["a", "b"] {
+            machine.put("app", &format!("{prefix}{number}"), &manifest).unwrap();
+        }
+        let signature = image(&[], json!({ "subject": descriptor(&manifest) }));
+        machine.put("app", Digest::sha256(&signature).as_str(), &signature).unwrap();
+    }
+    machine.remove_repository();
+    machine.push_layers("app", Some("latest"), &[b"layer"]);
+    machine.remove("latest");
+
+    let mut all = machine.in_bin();
+    assert_eq!(all.len(), 1_201);
+    all.sort();
+    for limit in [300, 1_000] {
+        let (mut listed, mut after) = (Vec::new(), None);
+        loop {
+            let (page, next) =
+                machine.run(machine.registry.bin().page(&BinScope::All, &|_| true, after, limit)).unwrap();
+            assert!(page.images.len() <= limit);
+            listed.extend(page.images.iter().map(|image| image.reference().to_string()));
+            let Some(next) = next else { break };
+            after = BinCursor::parse(&next);
+        }
+        assert_eq!(listed[0], "latest");
+        listed.sort();
+        assert_eq!(listed, all);
+    }
 }
 
 #[test]
