@@ -4,6 +4,7 @@ use std::path::Path;
 
 use dockless_runtime::Disk as _;
 use dockless_runtime::disk::RealDisk;
+use dockless_testkit::command::CommandResult;
 use dockless_testkit::layer::{Packing, file, image_of};
 use dockless_testkit::machine::Kind;
 use dockless_testkit::machine::swarm::{meet, member};
@@ -38,9 +39,9 @@ async fn until_deleted(cache: &Machine, image: &Image) {
     assert!(!has_manifest(cache, image));
 }
 
-fn purge(server: &Machine, name: &str) {
+fn purge(server: &Machine, name: &str) -> CommandResult {
     server.ok(&format!("rm {name}"));
-    server.ok(&format!("bin purge {name}"));
+    server.run(&["bin", "purge", name])
 }
 
 /// One cache stays connected. The other is off during the purges. At the end, the servers are down.
@@ -71,7 +72,12 @@ async fn caches_follow_purges(mut servers: Vec<Machine>, password: &str, [connec
     assert!(has_file(&connected.data().join("index"), &secret.layers[1]));
     off.stop();
 
-    purge(server, "alice/app:secret");
+    let unconfirmed = purge(server, "alice/app:secret").expect(1);
+    assert_eq!(unconfirmed.stderr.matches(": silent for").count(), 1, "{}", unconfirmed.stderr);
+    unconfirmed.assert_stderr(
+        "it is part of alice/app:kept, alice/app:promoted, alice/old:renamed, alice/prod:promoted",
+    );
+    assert!(!has_file(&connected.data(), &secret.layers[1]));
     until_deleted(&connected, &secret).await;
 
     // The deletion of another image shows that the cache has asked about the one that was pushed again.
@@ -79,14 +85,19 @@ async fn caches_follow_purges(mut servers: Vec<Machine>, password: &str, [connec
     pull(&connected.client().with_login(login.0, login.1), "alice/app", "secret", &secret).await;
     until("the image is not cached again", async || connected.stores(&secret)).await;
     server.ok("rename alice/old alice/new");
-    purge(server, "alice/new:renamed");
-    purge(server, "alice/app:promoted");
+    purge(server, "alice/new:renamed").expect(1);
+    purge(server, "alice/app:promoted").expect(1).assert_stderr("still in use by alice/prod:promoted");
     until_deleted(&connected, &renamed).await;
     until("the cache keeps a purged manifest", async || !has_manifest(&connected, &promoted)).await;
     assert!(connected.stores(&secret) && has_manifest(&connected, &secret));
 
-    purge(server, "alice/app:secret");
+    purge(server, "alice/app:secret").expect(1);
     off.start();
+    until("the purge is not confirmed", async || {
+        server.run(&["bin", "purge", "alice/app:secret"]).code == Some(0)
+    })
+    .await;
+    assert!(!has_file(&off.data(), &secret.layers[1]));
     let mut tokens = Vec::new();
     for cache in [&connected, &off] {
         until_deleted(cache, &secret).await;
@@ -165,8 +176,8 @@ async fn an_agent_deletes_spans_and_keeps_the_copies_of_other_registries() {
     assert!(has_file(&agent.data().join("spans"), &secret.layers[1]));
 
     drop(hub);
-    purge(&server, "alice/app:public");
-    purge(&server, "alice/app:secret");
+    purge(&server, "alice/app:public").expect(0);
+    purge(&server, "alice/app:secret").expect(0);
     until_deleted(&agent, &secret).await;
     until("the agent keeps a purged manifest", async || !has_manifest(&agent, &public)).await;
     pull(&agent.client(), "hub.example/alice/app", "public", &public).await;

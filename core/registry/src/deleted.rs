@@ -8,10 +8,12 @@
 mod batches;
 mod entries;
 mod members;
+mod missed_purges;
 mod pages;
 mod purge;
 mod purge_notices;
 mod purge_record;
+mod purge_reports;
 mod purged_content;
 mod restore;
 
@@ -34,7 +36,8 @@ pub(crate) use self::members::BinMembers;
 pub use self::pages::BinCursor;
 pub use self::purge::Purged;
 pub(crate) use self::purge::Purges;
-pub use self::purge_notices::{CachedContent, PurgeNotice};
+pub use self::purge_notices::{CachedContent, PurgeNotice, PurgeQuery};
+pub use self::purge_reports::{CacheReport, CompleteRound, UnconfirmedCaches};
 pub use self::restore::Restored;
 use crate::push::Pusher;
 use crate::retention::RetentionRules;

@@ -55,7 +55,8 @@ mod tests;
 pub use accounts::LedgerAccounts;
 pub use delete::{Deleter, Removed};
 pub use deleted::{
-    Bin, BinContents, BinCursor, CachedContent, DeletedImage, Deletions, PurgeNotice, Purged, Restored,
+    Bin, BinContents, BinCursor, CacheReport, CachedContent, CompleteRound, DeletedImage, Deletions,
+    PurgeNotice, PurgeQuery, Purged, Restored, UnconfirmedCaches,
 };
 pub use gate::decrypted::{DECRYPTED_PREFIX, Decrypted};
 pub use gate::{Gate, Meaning, MemberRegistry, ReadBack};

@@ -124,11 +124,11 @@ impl Registry {
             members: Members::new(local.clone(), views.jobs.clone()),
             holds: Arc::new(Holds { local: local.clone(), jobs: views.jobs.clone() }),
             renames: Tasks::new("rename"),
-            purges: Arc::new(Purges::new()),
+            purges: Arc::new(Purges::new(local.runtime.clock.monotonic())),
         };
         let registry = Self::wire(Arc::new(shared), upkeep, fetcher, Arc::new(views));
         registry.retention.answer_members();
-        registry.bin.members.answer_members();
+        registry.bin.answer_members();
         registry.shared.holds.answer_members();
         registry
     }

@@ -32,6 +32,7 @@ impl Registry {
     async fn resume_operations(&self) -> Result<(), Error> {
         let renamed = rename::resume(self).await;
         let Some(workers) = self.shared.members.known()? else { return renamed };
-        renamed.and(self.bin().resume_purges(&workers).await)
+        let purged = self.bin().resume_purges(&workers).await;
+        renamed.and(purged).and(Box::pin(self.bin().repeat_missed_purges()).await)
     }
 }

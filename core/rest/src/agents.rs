@@ -13,7 +13,7 @@ pub const SERVERS_PATH: &str = "/agent/v1/servers";
 /// The path of the [`SignedCertificates`]. It needs no token, and takes the parameter `nonce`.
 pub const CERTIFICATES_PATH: &str = "/agent/v1/certificates";
 
-/// The path to which an agent or guest posts a list of `CachedContent`, and gets a `PurgeNotice`.
+/// The path to which an agent or guest posts a `PurgeQuery`, and gets a `PurgeNotice`.
 pub const PURGES_PATH: &str = "/agent/v1/purges";
 
 /// The number of digests in one such request.

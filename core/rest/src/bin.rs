@@ -7,6 +7,9 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The maximum length of each list in the result of a restore or purge.
+pub const RESULT_ITEMS_MAX: usize = 1_000;
+
 /// A page of the bin.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BinPage {
@@ -72,7 +75,7 @@ pub struct Restore {
     pub within_ms: Option<u64>,
 }
 
-/// The result of a restore.
+/// The result of a restore. Each list has at most 1,000 items.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Restored {
     /// What is back.
@@ -85,6 +88,56 @@ pub struct Restored {
     pub expiring: Vec<String>,
     /// The number of images of other deletions that stay in the bin of the repository.
     pub others: u64,
+    /// The number of further items of each list.
+    #[serde(default)]
+    pub omitted: OmittedFromRestore,
+}
+
+/// How many items the lists of a restore leave out.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct OmittedFromRestore {
+    /// Of `restored`.
+    pub restored: u64,
+    /// Of `replaced`.
+    pub replaced: u64,
+    /// Of `lost`.
+    pub lost: u64,
+    /// Of `expiring`.
+    pub expiring: u64,
+}
+
+impl Restored {
+    /// Adds another result, and cuts the lists to [`RESULT_ITEMS_MAX`].
+    pub fn add(&mut self, other: Self) {
+        fn append<T>(list: &mut Vec<T>, more: Vec<T>) -> u64 {
+            list.extend(more);
+            cut(list)
+        }
+        self.omitted.restored += other.omitted.restored + append(&mut self.restored, other.restored);
+        self.omitted.replaced += other.omitted.replaced + append(&mut self.replaced, other.replaced);
+        self.omitted.lost += other.omitted.lost + append(&mut self.lost, other.lost);
+        self.omitted.expiring += other.omitted.expiring + append(&mut self.expiring, other.expiring);
+        self.others += other.others;
+    }
+
+    /// The number of images that are back.
+    #[must_use]
+    pub fn succeeded(&self) -> u64 {
+        self.restored.len() as u64 + self.omitted.restored
+    }
+
+    /// The number of selected images that are not.
+    #[must_use]
+    pub fn failed(&self) -> u64 {
+        (self.replaced.len() + self.lost.len()) as u64 + self.omitted.replaced + self.omitted.lost
+    }
+}
+
+/// Cuts a list to [`RESULT_ITEMS_MAX`], and returns the number of items that it loses.
+pub fn cut<T>(list: &mut Vec<T>) -> u64 {
+    let omitted = list.len().saturating_sub(RESULT_ITEMS_MAX);
+    list.truncate(RESULT_ITEMS_MAX);
+    omitted as u64
 }
 
 /// What to remove from the bin of a repository for good.
@@ -96,7 +149,7 @@ pub struct Purge {
     pub image: Option<String>,
 }
 
-/// The result of a purge.
+/// The result of a purge. Each list has at most 1,000 items, and begins with those that make the purge incomplete.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Purged {
     /// What the bin had listed.
@@ -105,11 +158,53 @@ pub struct Purged {
     pub bytes: u64,
     /// Manifests and layers of these images that some member still has.
     pub kept: Vec<Digest>,
+    /// For each of `kept`, the tagged images and other repositories that have it.
+    #[serde(default)]
+    pub shared: Vec<SharedContent>,
+    /// Whether the named image, or one of its platforms, has lost none of its layers.
+    #[serde(default)]
+    pub keeps_all_layers: bool,
     /// Those of `kept` that no tag and no other repository needs. The purge is incomplete unless this is empty.
     #[serde(default)]
     pub exposed: Vec<ExposedContent>,
     /// The members that have not confirmed it, each with the reason.
     pub missing: Vec<String>,
+    /// The agents and guests that have not confirmed it, each with the reason. They are asked only if `exposed` and
+    /// `missing` are empty.
+    #[serde(default)]
+    pub pending_caches: Vec<String>,
+    /// The same for those that have been silent for over ten minutes, and may be gone for good.
+    #[serde(default)]
+    pub absent_caches: Vec<String>,
+    /// The number of further items of each list.
+    #[serde(default)]
+    pub omitted: OmittedFromPurge,
+}
+
+/// How many items the lists of a purge leave out.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct OmittedFromPurge {
+    /// Of `purged`.
+    pub purged: u64,
+    /// Of `kept`.
+    pub kept: u64,
+    /// Of `exposed`.
+    pub exposed: u64,
+    /// Of `pending_caches`.
+    pub pending_caches: u64,
+    /// Of `absent_caches`.
+    pub absent_caches: u64,
+}
+
+/// A manifest or layer of a purged image that other images have too.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SharedContent {
+    /// The manifest or layer.
+    pub digest: Digest,
+    /// Up to ten of them: `REPOSITORY:TAG`, or `REPOSITORY` if only untagged or deleted images have it there.
+    pub images: Vec<String>,
+    /// Whether there may be more, also in repositories that the caller may not pull from.
+    pub has_more: bool,
 }
 
 /// A manifest or layer that a purge has left.

@@ -1,12 +1,18 @@
 //! The bin: lists deleted images, restores them, and purges them.
 
+use std::collections::BTreeSet;
+
 use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::lists::warn_if_partial;
-use dockless_oci::{ErrorCode, Reference, RepositoryName};
+use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
+use dockless_registry::access::Action;
+use dockless_registry::gc::remains::{Elsewhere, HOLDERS_MAX, Holder};
 use dockless_registry::{BinCursor, BinScope, Deletions, Error};
-use dockless_rest::bin::{BinPage, DeletedImage, ExposedContent, Purged, Restore, Restored};
+use dockless_rest::bin::{
+    BinPage, DeletedImage, ExposedContent, OmittedFromPurge, Purged, Restore, Restored, SharedContent, cut,
+};
 use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 
@@ -103,13 +109,16 @@ pub async fn restore(
     let (image, context) = (reference(image.as_deref())?, call.context(repository));
     let done = call.registry.bin().restore(&context, image.as_ref(), deletions).await;
     let done = done.map_err(|error| refusal(error, repository, image.as_ref()))?;
-    Ok(Restored {
+    let mut result = Restored::default();
+    result.add(Restored {
         restored: rows(done.images),
         replaced: rows(done.replaced),
         lost: rows(done.lost),
         expiring: done.expiring.iter().map(|tag| format!("{repository}:{tag}")).collect(),
         others: done.others as u64,
-    })
+        ..Restored::default()
+    });
+    Ok(result)
 }
 
 /// `POST bin/purge?repository=`
@@ -118,11 +127,79 @@ pub(super) async fn purge(call: &mut Call<'_>) -> Result<Response<ResponseBody>,
     let image = reference(read::<op::PurgeImages>(call).await?.image.as_deref())?;
     let done = call.registry.bin().purge(&name, image.as_ref()).await;
     let done = done.map_err(|error| refusal(error, &name, image.as_ref()))?;
-    json::<op::PurgeImages>(&Purged {
-        purged: rows(done.images),
+    json::<op::PurgeImages>(&result_of_purge(call, &name, done))
+}
+
+fn result_of_purge(call: &Call<'_>, repository: &RepositoryName, done: dockless_registry::Purged) -> Purged {
+    // A client decides by the items that it gets, so the images that stay come first in both lists.
+    let mut purged = rows(done.images);
+    purged.sort_by_key(|image| !done.kept.contains_key(&image.digest));
+    let omitted_images = cut(&mut purged);
+    let images = BTreeSet::from_iter(purged.iter().map(|image| &image.digest));
+    let mut kept = Vec::from_iter(done.kept.keys().cloned());
+    kept.sort_by_key(|digest| (!images.contains(digest), !done.exposed.contains_key(digest)));
+    let mut exposed =
+        Vec::from_iter(done.exposed.into_iter().map(|(digest, image)| ExposedContent { digest, image }));
+    let [mut pending_caches, mut absent_caches] = [done.caches.pending, done.caches.absent].map(|caches| {
+        let unnamed = "an agent or guest: it has not confirmed it".to_owned();
+        if call.may_see_state() { caches } else { vec![unnamed; caches.len()] }
+    });
+    let omitted = OmittedFromPurge {
+        purged: omitted_images,
+        kept: cut(&mut kept),
+        exposed: cut(&mut exposed),
+        pending_caches: cut(&mut pending_caches),
+        absent_caches: cut(&mut absent_caches),
+    };
+    let shared = kept.iter().filter_map(|digest| shared(call, repository, digest, done.kept.get(digest)?));
+    Purged {
+        shared: shared.collect(),
+        purged,
         bytes: done.bytes,
-        kept: done.kept.into_iter().collect(),
-        exposed: done.exposed.into_iter().map(|(digest, image)| ExposedContent { digest, image }).collect(),
+        kept,
+        keeps_all_layers: done.keeps_all_layers,
+        exposed,
         missing: shown(call, done.missing),
-    })
+        pending_caches,
+        absent_caches,
+        omitted,
+    }
+}
+
+/// Names the holders that the caller may know of. `None` if neither a tag nor another repository has the content.
+fn shared(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    holders: &BTreeSet<Holder>,
+) -> Option<SharedContent> {
+    let mut images = Vec::new();
+    let mut has_more = false;
+    for holder in holders {
+        let place = match holder {
+            Holder::Tag(tag) => Some(Elsewhere { repository: repository.clone(), tag: Some(tag.clone()) }),
+            Holder::Copy(place) | Holder::OtherRepository(place) => place.clone(),
+            Holder::Image(_) | Holder::Unknown => continue,
+        };
+        match place {
+            Some(Elsewhere { repository, tag: Some(tag) })
+                if call.caller.has_permission(&repository, Action::Pull) =>
+            {
+                images.push(format!("{repository}:{tag}"));
+            }
+            Some(Elsewhere { repository, tag: None })
+                if call.registry.contents().shows_deleted(&call.caller, &repository) =>
+            {
+                images.push(repository.to_string());
+            }
+            _ => has_more = true,
+        }
+    }
+    // A member may have a layer without the tagged manifest that another member has.
+    let tagged =
+        BTreeSet::from_iter(images.iter().filter_map(|name| Some(name.split_once(':')?.0.to_owned())));
+    images.retain(|name| !tagged.contains(name));
+    has_more |= images.len() >= HOLDERS_MAX;
+    images.truncate(HOLDERS_MAX);
+    (has_more || !images.is_empty()).then(|| SharedContent { digest: digest.clone(), images, has_more })
 }

@@ -108,7 +108,7 @@ pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>
 
 fn report(repository: &RepositoryName, done: &Restored) -> Markup {
     html! {
-        h1 { (count(done.restored.len() as u64, "image")) " restored" }
+        h1 { (count(done.succeeded(), "image")) " restored" }
         @for image in &done.replaced {
             p class="note bad name" { (image.name()) " has another image by now, and keeps it." }
         }
@@ -116,6 +116,8 @@ fn report(repository: &RepositoryName, done: &Restored) -> Markup {
         @for name in &done.expiring {
             p class="note bad name" { "The retention rule will remove " (name) " again, unless you change the rule." }
         }
+        @let omitted = done.omitted.replaced + done.omitted.lost + done.omitted.expiring;
+        @if omitted > 0 { p class="note bad" { "There are " (omitted) " more such images." } }
         p { a href=(repository_path(repository)) { "Back to " (repository) } }
     }
 }

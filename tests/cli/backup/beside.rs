@@ -272,6 +272,8 @@ async fn a_restored_member_does_not_bring_a_purged_image_back() {
         second.answers(&target, 404).await;
     }
     assert!(!layer_file(&first.data(), &leaked).exists());
+    until("the restored member keeps the layer", async || !layer_file(&second.data(), &leaked).exists())
+        .await;
     second.client().push_image("you/app", Some("again"), &leaked).await;
     pull(&first.client(), "you/app", "again", &leaked).await;
 }

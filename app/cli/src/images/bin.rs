@@ -7,7 +7,7 @@ use dockless_config::failure::{Exit, Failure};
 use dockless_config::units::Period;
 use dockless_oci::RepositoryName;
 use dockless_oci::target::Target;
-use dockless_rest::bin::{self, BinPage, DeletedImage, Purged, Restored};
+use dockless_rest::bin::{self, BinPage, DeletedImage, Purged, Restored, SharedContent};
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
@@ -72,10 +72,11 @@ struct Restore {
 
 #[derive(Args)]
 #[command(after_help = "\
-Remove the image with `dockless rm` first. What tagged images and other repositories
-need stays, and is named. The command exits with 1 if anything else stays, or if a
-member does not answer. That member does its part when it is back, and the same
-command confirms it. It does not reach backups, agents, guests and engines.")]
+Remove the image with `dockless rm` first. Layers that tagged images and other
+repositories need stay, and these are named. The command exits with 1 if the image
+itself or all of its layers stay, if anything else does, or if a member, agent or
+guest has not confirmed it. That one does its part when it is back, and the same
+command confirms it. It does not reach backups and engines.")]
 struct Purge {
     /// REPOSITORY:TAG, REPOSITORY@DIGEST, or REPOSITORY for all of its bin
     #[arg(value_name = "TARGET")]
@@ -83,6 +84,9 @@ struct Purge {
     /// Do not ask on a terminal
     #[arg(long, short)]
     yes: bool,
+    /// Succeed although other images have all of its layers, as when the secret was in an ENV
+    #[arg(long)]
+    allow_shared_layers: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -188,20 +192,16 @@ impl Restore {
             if !self.node.json {
                 self.print(repository, &done)?;
             }
-            all.restored.extend(done.restored);
-            all.replaced.extend(done.replaced);
-            all.lost.extend(done.lost);
-            all.expiring.extend(done.expiring);
-            all.others += done.others;
+            all.add(done);
         }
         if self.node.json {
             output::json(&all)?;
         }
-        let failed = all.replaced.len() + all.lost.len();
+        let failed = all.failed();
         if failed > 0 {
             return Err(Failure::failed(format!(
                 "{failed} of {} were not restored",
-                failed + all.restored.len()
+                failed + all.succeeded()
             )));
         }
         if !missing.is_empty() {
@@ -218,6 +218,9 @@ impl Restore {
         for image in &done.restored {
             output::line(&format!("restored {}", image.name()))?;
         }
+        if done.omitted.restored > 0 {
+            output::line(&format!("restored {}", output::count(done.omitted.restored, "more image")))?;
+        }
         for image in &done.replaced {
             output::note(&format!(
                 "{} has another image by now, and keeps it; the deleted one was {repository}@{}",
@@ -231,6 +234,9 @@ impl Restore {
         for name in &done.expiring {
             output::note(&format!("the retention rule will remove {name} again, unless you change the rule"));
         }
+        note_omitted(done.omitted.replaced, "tags with another image by now");
+        note_omitted(done.omitted.lost, "images that cannot be restored");
+        note_omitted(done.omitted.expiring, "images that the retention rule will remove again");
         if done.others > 0 && self.target.as_ref().is_some_and(|target| target.reference.is_none()) {
             output::note(&format!(
                 "the bin keeps {} of other deletions in {repository}; --since restores several",
@@ -238,6 +244,12 @@ impl Restore {
             ));
         }
         Ok(())
+    }
+}
+
+fn note_omitted(count: u64, what: &str) {
+    if count > 0 {
+        output::note(&format!("further {what}: {count}"));
     }
 }
 
@@ -273,25 +285,44 @@ impl Purge {
             Exit::NotFound => failure.hint("only deleted images are purged: run `dockless rm` first"),
             _ => failure,
         })?;
-        let kept = BTreeSet::from_iter(&purged.kept);
-        let (staying, gone): (Vec<_>, Vec<_>) =
-            purged.purged.iter().partition(|image| kept.contains(&image.digest));
+        let verdict = self.verdict(&purged);
         if self.node.json {
             output::json(&purged)?;
-        } else {
-            if purged.exposed.is_empty() && purged.missing.is_empty() {
-                for image in gone {
-                    output::line(&format!("purged {}", image.name()))?;
-                }
-            }
-            output::line(&format!("{} freed", output::size(purged.bytes)))?;
-            explain_kept(repository, &purged);
+            return verdict;
         }
-        if let Some(image) = staying.first() {
-            let by_digest = format!("{repository}@{}", image.digest);
-            return Err(Failure::failed(format!("the image of {} is still in use", image.name())).hint(
-                format!("`dockless rm {by_digest}` removes it with all its tags; then purge that name"),
-            ));
+        if verdict.is_ok() {
+            for image in &purged.purged {
+                output::line(&format!("purged {}", image.name()))?;
+            }
+            if purged.omitted.purged > 0 {
+                output::line(&format!("purged {}", output::count(purged.omitted.purged, "more image")))?;
+            }
+        }
+        output::line(&format!("{} freed", output::size(purged.bytes)))?;
+        explain_kept(repository, &purged);
+        for cache in &purged.absent_caches {
+            output::note(&format!("{}; it deletes its copies when it is back", output::visible(cache)));
+        }
+        note_omitted(purged.omitted.absent_caches, "absent agents and guests");
+        verdict
+    }
+
+    /// Fails if anything may still serve more of the images than their shared layers.
+    fn verdict(&self, purged: &Purged) -> Result<(), Failure> {
+        let repository = &self.target.repository;
+        let kept = BTreeSet::from_iter(&purged.kept);
+        if let Some(image) = purged.purged.iter().find(|image| kept.contains(&image.digest)) {
+            let shared = purged.shared.iter().find(|content| content.digest == image.digest);
+            let place = match shared.map(|content| content.images.first()) {
+                None => repository.as_str(),
+                Some(Some(name)) => name.split(':').next().unwrap_or(name),
+                Some(None) => "REPOSITORY",
+            };
+            let by = shared.map(|content| format!(" by {}", holders(content))).unwrap_or_default();
+            return Err(Failure::failed(format!("the image of {} is still in use{by}", image.name())).hint(format!(
+                "`dockless rm {place}@{}` removes it with all its tags; purge that name, and then run this command again",
+                image.digest
+            )));
         }
         if !purged.missing.is_empty() {
             return Err(Failure::failed(format!(
@@ -300,30 +331,65 @@ impl Purge {
             ))
             .hint("they do their part when they are back; the same command then confirms it"));
         }
-        if purged.exposed.is_empty() {
-            return Ok(());
+        if !purged.exposed.is_empty() {
+            let hint = match purged.exposed.iter().find_map(|content| content.image.as_ref()) {
+                Some(image) => format!(
+                    "remove and purge each image that is named, as with `dockless rm {repository}@{image}` and \
+                     `dockless bin purge {repository}@{image}`; then run this command again"
+                ),
+                None => format!(
+                    "`dockless bin purge {repository}` also purges the other deleted images; then run this command again"
+                ),
+            };
+            return Err(
+                Failure::failed(format!("the registry still has content of {}", self.target)).hint(hint)
+            );
         }
-        let hint = match purged.exposed.iter().find_map(|content| content.image.as_ref()) {
-            Some(image) => format!(
-                "remove and purge each image that is named, as with `dockless rm {repository}@{image}` and `dockless \
-                 bin purge {repository}@{image}`; then run this command again"
-            ),
-            None => format!(
-                "`dockless bin purge {repository}` also purges the other deleted images; then run this command again"
-            ),
-        };
-        Err(Failure::failed(format!("the registry still has content of {}", self.target)).hint(hint))
+        if purged.keeps_all_layers && !self.allow_shared_layers {
+            return Err(Failure::failed(format!("other images still have every layer of {}", self.target)).hint(
+                "if the secret is in a file, remove and purge the images that are named, and run this command again; \
+                 if it was only in the configuration, which is named if it stays, add --allow-shared-layers",
+            ));
+        }
+        if !purged.pending_caches.is_empty() {
+            let mut names = purged.pending_caches.join("; ");
+            if purged.omitted.pending_caches > 0 {
+                names = format!("{names}; {} more", purged.omitted.pending_caches);
+            }
+            return Err(Failure::failed(format!(
+                "the members have purged it, but agents or guests may still serve it ({names})"
+            ))
+            .hint("they delete their copies when they reach a server; the same command then confirms it"));
+        }
+        Ok(())
+    }
+}
+
+fn holders(content: &SharedContent) -> String {
+    let described = |name: &String| {
+        if name.contains(':') { name.clone() } else { format!("an untagged or deleted image of {name}") }
+    };
+    let names = Vec::from_iter(content.images.iter().map(described)).join(", ");
+    match (names.is_empty(), content.has_more) {
+        (true, _) => "a repository that you may not see".to_owned(),
+        (false, true) => format!("{names}, and possibly others"),
+        (false, false) => names,
     }
 }
 
 fn explain_kept(repository: &RepositoryName, purged: &Purged) {
     let exposed = BTreeMap::from_iter(purged.exposed.iter().map(|content| (&content.digest, &content.image)));
+    let shared = BTreeMap::from_iter(purged.shared.iter().map(|content| (&content.digest, content)));
     for digest in &purged.kept {
-        let why = match exposed.get(digest) {
-            None => "a tagged image or another repository needs it".to_owned(),
-            Some(Some(image)) => format!("the untagged image {repository}@{image} has it"),
-            Some(None) => "another deleted image needs it, or it has just been pushed or pulled".to_owned(),
+        let why = match (exposed.get(digest), shared.get(digest)) {
+            (Some(Some(image)), _) => format!("the untagged image {repository}@{image} has it"),
+            (Some(None), _) => {
+                "another deleted image needs it, or it has just been pushed or pulled".to_owned()
+            }
+            (None, Some(content)) => format!("it is part of {}", holders(content)),
+            (None, None) => "a tagged image or another repository needs it".to_owned(),
         };
         output::note(&format!("{digest} stays, because {why}"));
     }
+    note_omitted(purged.omitted.kept, "manifests and layers that stay");
 }

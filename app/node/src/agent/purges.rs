@@ -1,7 +1,8 @@
 //! An agent or guest asks its servers which of its copies were purged, and deletes those.
 //!
 //! A round is one request. It names only the copies that are new, or that the servers have left undecided. After a
-//! start, and when the servers' list of purges has a new version, all copies are named.
+//! start, and when the servers' list of purges has a new version, all copies are named. Each request reports
+//! the last complete round, by which a purge learns that this cache has done its part.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,15 +12,20 @@ use bytes::Bytes;
 use dockless_agent::{Agent, Chunks};
 use dockless_oci::RepositoryName;
 use dockless_registry::gc::copies::CachedCopy;
-use dockless_registry::{CachedContent, Error, PurgeNotice, Registry};
+use dockless_registry::{
+    CacheReport, CachedContent, CompleteRound, Error, PurgeNotice, PurgeQuery, Registry,
+};
 use dockless_rest::agents::{PURGE_QUERY_BYTES_MAX, PURGE_QUERY_DIGESTS_MAX, PURGES_PATH};
-use dockless_runtime::{Runtime, Worker};
+use dockless_runtime::{Clock, Runtime, Worker};
 use dockless_upstream::CLUSTER;
 use futures_util::StreamExt as _;
 use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 
 /// The time between two rounds. A purge takes effect within a minute even if one of them fails.
 const ASK_EVERY: Duration = Duration::from_secs(20);
+
+/// The same while a purge waits for the caches.
+const AWAITED_ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// Follows the purges of the registry behind an agent or guest.
 pub(super) struct PurgeFollower {
@@ -31,27 +37,44 @@ pub(super) struct PurgeFollower {
     version: String,
     /// The copies that no purge of this version concerns.
     cleared: BTreeSet<CachedCopy>,
+    /// The version of the last complete round, and when it began on the monotonic clock.
+    complete: Option<(String, Duration)>,
+    is_awaited: bool,
+    host_name: String,
 }
 
 impl PurgeFollower {
     pub(super) fn new(agent: Arc<Agent>, registry: Registry, login: Option<HeaderValue>) -> Self {
-        Self { agent, registry, login, version: String::new(), cleared: BTreeSet::new() }
+        Self {
+            agent,
+            registry,
+            login,
+            version: String::new(),
+            cleared: BTreeSet::new(),
+            complete: None,
+            is_awaited: false,
+            host_name: dockless_config::host_name(),
+        }
     }
 
     pub(super) async fn run(mut self, runtime: Runtime) {
         let mut worker = Worker::every(&runtime, "deleting the copies of purged images", ASK_EVERY);
         while worker.next_round().await {
             let version = self.version.clone();
-            let mut result = Box::pin(self.check_copies()).await;
+            let mut result = Box::pin(self.check_copies(&*runtime.clock)).await;
             if result.is_ok() && self.version != version {
-                result = Box::pin(self.check_copies()).await;
+                result = Box::pin(self.check_copies(&*runtime.clock)).await;
             }
+            let is_awaited = std::mem::take(&mut self.is_awaited);
+            worker.set_period(if is_awaited { AWAITED_ASK_EVERY } else { ASK_EVERY });
             worker.record(&result);
         }
     }
 
     /// Asks about the copies that are not cleared, and deletes the purged ones.
-    async fn check_copies(&mut self) -> Result<(), Error> {
+    async fn check_copies(&mut self, clock: &dyn Clock) -> Result<(), Error> {
+        let began = clock.monotonic();
+        let mut is_complete = true;
         let mut copies = BTreeSet::new();
         if !self.version.is_empty() {
             copies = self.registry.cached_copies(&format!("{CLUSTER}/")).await?;
@@ -63,7 +86,9 @@ impl PurgeFollower {
             pages.push(&[]);
         }
         for page in pages {
-            let Some(notice) = self.ask(page).await else { return Ok(()) };
+            let Some(notice) = self.ask(page, self.report(clock)?).await else { return Ok(()) };
+            self.is_awaited = notice.is_awaited;
+            is_complete &= notice.is_complete && notice.version == self.version;
             if notice.version != self.version {
                 self.version = notice.version;
                 self.cleared.clear();
@@ -83,11 +108,23 @@ impl PurgeFollower {
                 self.registry.delete_copies(&purged).await?;
             }
         }
+        if is_complete {
+            self.complete = Some((self.version.clone(), began));
+        }
         Ok(())
     }
 
+    fn report(&self, clock: &dyn Clock) -> Result<CacheReport, Error> {
+        let round = self.complete.clone().map(|(version, began)| {
+            let age = clock.monotonic().saturating_sub(began);
+            CompleteRound { version, age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) }
+        });
+        let id = self.registry.stored().view()?.member()?.map(|member| member.node.to_string());
+        Ok(CacheReport { id, name: self.host_name.clone(), round })
+    }
+
     /// `None` without an answer. Servers of 0.4.0 give none, and an outage is listed as a problem already.
-    async fn ask(&self, copies: &[CachedCopy]) -> Option<PurgeNotice> {
+    async fn ask(&self, copies: &[CachedCopy], report: CacheReport) -> Option<PurgeNotice> {
         let mut query = Vec::new();
         for group in copies.chunk_by(|one, other| one.0 == other.0) {
             let name = group[0].0.as_ref();
@@ -97,7 +134,8 @@ impl PurgeFollower {
                 digests: group.iter().map(|(_, digest)| digest.clone()).collect(),
             });
         }
-        let mut request = Request::new(Bytes::from(serde_json::to_vec(&query).ok()?));
+        let mut request =
+            Request::new(Bytes::from(serde_json::to_vec(&PurgeQuery { cached: query, report }).ok()?));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(PURGES_PATH);
         request.headers_mut().extend(self.login.clone().map(|login| (header::AUTHORIZATION, login)));

@@ -68,6 +68,10 @@ impl Entries {
         self.0.get(&(repository.clone(), digest.clone())).map_or(&[], Vec::as_slice)
     }
 
+    pub(super) fn has(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        !self.of(repository, digest).is_empty()
+    }
+
     /// If `entry` is a signature or another referrer that was deleted together with its subject, returns the subject.
     fn deleted_with(&self, entry: &BinEntry) -> Option<Digest> {
         let subject = subject_of(entry)?;

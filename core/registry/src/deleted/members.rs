@@ -286,7 +286,7 @@ impl BinMembers {
         Ok((plans, missing))
     }
 
-    /// Those of `digests` that a member still has, once for each such member.
+    /// Those of `digests` that a member still has, once for each such member and holder.
     pub(super) async fn remains(
         &self,
         repository: &RepositoryName,
@@ -423,7 +423,13 @@ impl BinMembers {
         );
         REMAINS.answer(&self.jobs, self, |this, member, Remains { repository, digests }| async move {
             this.admit(&member, &repository).await?;
-            Ok(remains(&this.local, &repository, &digests).await?)
+            let mut found = remains(&this.local, &repository, &digests).await?;
+            for (_, holder) in &mut found {
+                if let Holder::Copy(place) | Holder::OtherRepository(place) = holder {
+                    place.take_if(|place| !this.jobs.shares_with(&member, &place.repository));
+                }
+            }
+            Ok(found)
         });
         HOLDERS.answer(&self.jobs, self, |this, member, digests| async move {
             let mut found = this.own_holders(&digests)?;

@@ -11,12 +11,14 @@ use dockless_local::gc::bin::PurgedHere;
 use dockless_local::gc::remains::Holder;
 use dockless_local::{Error, hold_key};
 use dockless_meta::{BinScope, Command};
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::BoxFuture;
 use parking_lot::Mutex;
 
 use super::purge_notices::Notices;
 use super::purge_record::{Header, Item, PurgeRecord, State, Target, UnsavedRecord};
+use super::purge_reports::{KnownCaches, UnconfirmedCaches};
 use super::{Bin, DeletedImage, unknown};
 use crate::delete::tombstone;
 use crate::operations::{Task, Tasks};
@@ -26,6 +28,13 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// The number of tombstones that are announced and recorded together.
 const TOMBSTONES_AT_ONCE: usize = 64;
+
+/// The number of manifests of a named image whose layers are recorded.
+const PLATFORMS_MAX: usize = 64;
+
+const UNPLANNED: &str = "an earlier run could not record what the images consist of, as on a full disk, so nothing \
+                         confirms that their layers are gone: `dockless gc --now` at each member removes them, but \
+                         agents and guests keep their copies";
 
 const UNLISTED: &str = "the images are removed, but the full disk takes no list of them, so caches keep them and a \
                         restore may bring them back: free space and purge again, without restarting the node";
@@ -37,19 +46,24 @@ pub struct Purged {
     pub images: Vec<DeletedImage>,
     /// The size of the deleted files, on all members together.
     pub bytes: u64,
-    /// The manifests and blobs of these images that some member still has.
-    pub kept: BTreeSet<Digest>,
+    /// The manifests and blobs of these images that some member still has, with what keeps each.
+    pub kept: BTreeMap<Digest, BTreeSet<Holder>>,
+    /// Whether a named image, or one of its platforms, has lost none of its layers. That is more than a shared base.
+    pub keeps_all_layers: bool,
     /// Those of `kept` that no tag and no other repository needs, each with the untagged image that has it, if any.
     pub exposed: BTreeMap<Digest, Option<Digest>>,
     /// The members that have not confirmed the purge, each with the reason.
     pub missing: Vec<String>,
+    /// The agents and guests that have not confirmed it. They are asked once the members have nothing left to do.
+    pub caches: UnconfirmedCaches,
 }
 
 impl Purged {
     fn state(&self, now_ms: u64) -> State {
+        let is_in_use = self.images.iter().any(|image| self.kept.contains_key(&image.digest));
         if !self.missing.is_empty() {
             State::Unconfirmed
-        } else if self.exposed.is_empty() {
+        } else if self.exposed.is_empty() && !is_in_use && !self.keeps_all_layers {
             State::Done { since_ms: now_ms }
         } else {
             State::Exposed { since_ms: now_ms }
@@ -79,19 +93,24 @@ pub(crate) struct Purges {
     /// One runs at a time, so that none reports what another one is just removing.
     turn: tokio::sync::Mutex<()>,
     attempts: Mutex<HashMap<Target, Attempts>>,
-    /// The purges that have removed their content, but could not store the list of it.
+    /// The purges that have removed their content, but could not store their record.
     unsaved: Mutex<BTreeMap<String, UnsavedRecord>>,
     pub(super) notices: Notices,
+    pub(super) caches: KnownCaches,
+    /// The version of the list of purges and the revision of the bin at the last look for missed purges.
+    pub(super) checked_for_missed: Mutex<(String, u64)>,
 }
 
 impl Purges {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(now: Duration) -> Self {
         Self {
             tasks: Tasks::new("purge"),
             turn: tokio::sync::Mutex::default(),
             attempts: Mutex::default(),
             unsaved: Mutex::default(),
             notices: Notices::new(),
+            caches: KnownCaches::new(now),
+            checked_for_missed: Mutex::default(),
         }
     }
 
@@ -127,9 +146,12 @@ impl Bin {
         Box::pin(async move {
             self.local.writable()?;
             let target = Target { repository: repository.clone(), image: reference.map(ToString::to_string) };
-            let purged = self.start_purge(&target, Starter::Request).outcome().await?;
+            let mut purged = self.start_purge(&target, Starter::Request).outcome().await?;
+            if purged.missing.is_empty() && purged.exposed.is_empty() {
+                purged.caches = Box::pin(self.wait_for_caches(repository)).await?;
+            }
             // If nobody waits for the result, the record stays, so that a repeated request confirms it.
-            if matches!(purged.state(0), State::Done { .. }) {
+            if matches!(purged.state(0), State::Done { .. }) && purged.caches.pending.is_empty() {
                 self.forget_purge(&target, |state| matches!(state, State::Done { .. })).await?;
             }
             Ok(purged)
@@ -203,6 +225,10 @@ impl Bin {
         if record.header().is_some_and(|header| is_over(header.state)) {
             record.remove().await?;
         }
+        self.purges
+            .unsaved
+            .lock()
+            .retain(|_, kept| kept.header.target != *target || !is_over(kept.header.state));
         Ok(())
     }
 
@@ -219,7 +245,6 @@ impl Bin {
     }
 
     async fn run_purge(&self, target: &Target, starter: Starter) -> Result<Purged, Error> {
-        let repository = &target.repository;
         if let Some(cluster) = self.local.membership() {
             cluster.catch_up().await?;
         }
@@ -228,8 +253,49 @@ impl Bin {
         if let Some(unsaved) = unsaved {
             record.restore(unsaved).await?;
         }
+        let result = Box::pin(self.run_steps(target, starter, &mut record)).await;
+        // Nothing else may lead to the digests any more.
+        let mut unsaved = self.purges.unsaved.lock();
+        unsaved.remove(&target.to_string());
+        unsaved.extend(record.to_unsaved().map(|kept| (target.to_string(), kept)));
+        result
+    }
+
+    /// Whether an earlier run may have removed images without a record of their parts.
+    async fn has_lost_parts(&self, target: &Target, record: &mut PurgeRecord<'_>) -> Result<bool, Error> {
+        let listed = if record.is_planned() { Vec::new() } else { record.listed() };
+        if listed.is_empty() {
+            return Ok(false);
+        }
+        let (entries, missing) = self.entries_of(&target.repository).await?;
+        if listed.iter().all(|image| entries.has(&image.repository, &image.digest)) {
+            return Ok(false);
+        }
+        if !missing.is_empty() {
+            return Err(unknown(&missing));
+        }
+        // Another member of the cluster may be running the same purge.
+        record.reload()?;
+        Ok(record.header().is_some() && !record.is_planned())
+    }
+
+    async fn run_steps(
+        &self,
+        target: &Target,
+        starter: Starter,
+        record: &mut PurgeRecord<'_>,
+    ) -> Result<Purged, Error> {
+        let repository = &target.repository;
+        if Box::pin(self.has_lost_parts(target, record)).await? {
+            // The record stays until a request has been told.
+            if starter == Starter::Worker {
+                return Err(Error::ManifestUnknown);
+            }
+            record.remove().await?;
+            return Err(Error::Unavailable(UNPLANNED.to_owned()));
+        }
         if starter == Starter::Request {
-            Box::pin(self.select(target, &mut record)).await?;
+            Box::pin(self.select(target, record)).await?;
         }
         let Some(&Header { requested_ms, state: State::Unconfirmed, .. }) = record.header() else {
             return Err(Error::ManifestUnknown);
@@ -246,6 +312,7 @@ impl Bin {
             items.extend(plan.parts.into_iter().map(Item::Part));
             items.extend(plan.shared.into_iter().map(Item::Shared));
         }
+        items.push(Item::Planned);
         record.add(items).await?;
         if record.digests().is_empty() {
             record.remove().await?;
@@ -283,25 +350,36 @@ impl Bin {
         missing.extend(silent);
         missing.sort();
         missing.dedup();
-        let kept = remains.iter().map(|(digest, _)| digest.clone()).collect();
-        let purged = Purged { images: record.listed(), bytes, kept, exposed: exposed(&remains), missing };
-        let mut unwanted = &record.parts() - &purged.kept;
-        unwanted.extend(purged.exposed.keys().cloned());
-        if let Err(error) = self.remember_purged(repository, unwanted).await {
-            // Nothing else may lead to the digests any more.
-            self.purges.unsaved.lock().extend(record.to_unsaved().map(|kept| (target.to_string(), kept)));
-            return Err(if error == Error::DiskFull {
-                Error::Unavailable(UNLISTED.to_owned())
-            } else {
-                error
-            });
+        let mut kept = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut removed = record.parts();
+        for (digest, holder) in &remains {
+            kept.entry(digest.clone()).or_default().insert(holder.clone());
+            // A manifest belongs to its repository, but a layer may be the base of other images in a backup.
+            if !matches!(holder, Holder::Copy(_)) {
+                removed.remove(digest);
+            }
         }
-        self.purges.unsaved.lock().remove(&target.to_string());
+        let keeps_all_layers =
+            record.layers().any(|layers| layers.iter().all(|layer| kept.contains_key(layer)));
+        let purged = Purged {
+            images: record.listed(),
+            bytes,
+            kept,
+            keeps_all_layers,
+            exposed: exposed(&remains),
+            missing,
+            caches: UnconfirmedCaches::default(),
+        };
         let now_ms = self.local.runtime.clock.unix_ms();
+        // Earlier than now, so that a push beside this run wins.
+        let time_ms = requested_ms.min(now_ms).max(pushed_ms + 1);
+        let mut unwanted = removed.clone();
+        unwanted.extend(purged.exposed.keys().cloned());
+        match self.remember_purged(repository, unwanted, if is_swarm { time_ms } else { 0 }).await {
+            Err(Error::DiskFull) => return Err(Error::Unavailable(UNLISTED.to_owned())),
+            remembered => remembered?,
+        }
         if purged.missing.is_empty() {
-            // Earlier than now, so that a push beside this run wins.
-            let time_ms = requested_ms.min(now_ms).max(pushed_ms + 1);
-            let removed = &record.parts() - &purged.kept;
             self.write_tombstones(repository, &removed, time_ms).await.map_err(|error| {
                 Error::Unavailable(format!(
                     "the images are removed, but a member that is restored from a backup would serve them again \
@@ -354,9 +432,36 @@ impl Bin {
             record.remove().await?;
         }
         record.begin(self.members.jobs.workers().own.id).await?;
-        record
-            .add(listed.into_iter().map(Item::Listed).chain(images.into_iter().map(Item::Image)).collect())
-            .await
+        let layers = self.layers_of(&target.repository, &images).await?;
+        let mut items = Vec::from_iter(listed.into_iter().map(Item::Listed));
+        items.extend(images.into_iter().map(Item::Image));
+        items.extend(layers.into_iter().map(Item::Layers));
+        record.add(items).await
+    }
+
+    /// The layers of each of the images, or of each of their platforms.
+    async fn layers_of(
+        &self,
+        repository: &RepositoryName,
+        images: &BTreeSet<Digest>,
+    ) -> Result<Vec<BTreeSet<Digest>>, Error> {
+        let mut found = Vec::new();
+        let mut waiting = Vec::from_iter(images.iter().cloned());
+        for _ in 0..PLATFORMS_MAX {
+            let Some(digest) = waiting.pop() else { break };
+            let (Some(manifest), _) = self.members.manifest(repository, &digest).await? else { continue };
+            let Ok(parsed) = ParsedManifest::parse(&manifest.bytes, Some(&manifest.media_type)) else {
+                continue;
+            };
+            let (blobs, platforms): (Vec<_>, Vec<_>) =
+                parsed.facts.references.into_iter().partition(|part| part.kind == ReferenceKind::Blob);
+            waiting.extend(platforms.into_iter().map(|platform| platform.digest));
+            // The first blob is the configuration.
+            let layers = blobs.into_iter().skip(1).filter(|blob| !blob.foreign).map(|blob| blob.digest);
+            found.push(BTreeSet::from_iter(layers));
+        }
+        found.retain(|layers| !layers.is_empty());
+        Ok(found)
     }
 }
 
@@ -369,12 +474,12 @@ fn exposed(remains: &[(Digest, Holder)]) -> BTreeMap<Digest, Option<Digest>> {
             Holder::Unknown => {
                 exposed.entry(digest.clone()).or_default();
             }
-            Holder::Tag | Holder::OtherRepository => {}
+            Holder::Tag(_) | Holder::Copy(_) | Holder::OtherRepository(_) => {}
         }
     }
     // A member may have a layer without the tagged manifest that another member has.
     for (digest, holder) in remains {
-        if *holder == Holder::Tag {
+        if matches!(holder, Holder::Tag(_)) {
             exposed.remove(digest);
         }
     }

@@ -21,6 +21,7 @@ use dockless_runtime::{BoxFuture, Lru};
 use serde::{Deserialize, Serialize};
 
 use super::Bin;
+use super::purge_reports::CacheReport;
 use super::purged_content::PurgeList;
 
 /// How long the list of purged content is used without a look at its rows, whose revision also changes with other jobs.
@@ -43,7 +44,16 @@ pub struct CachedContent {
     pub digests: Vec<Digest>,
 }
 
-/// The answer to a list of [`CachedContent`].
+/// The request of a cache.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PurgeQuery {
+    /// The copies that it asks about.
+    pub cached: Vec<CachedContent>,
+    /// How far it is.
+    pub report: CacheReport,
+}
+
+/// The answer to a [`PurgeQuery`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PurgeNotice {
     /// Changes when a purge names new content; empty before the first purge.
@@ -52,6 +62,10 @@ pub struct PurgeNotice {
     pub purged: BTreeSet<(Option<RepositoryName>, Digest)>,
     /// The content that may come to count as purged under the same version.
     pub undecided: BTreeSet<Digest>,
+    /// Whether all of that content is known to be in the registry.
+    pub is_complete: bool,
+    /// Whether a purge waits for the cache, which should then ask again soon.
+    pub is_awaited: bool,
 }
 
 /// The repositories that have a manifest or blob.
@@ -115,9 +129,10 @@ impl Bin {
             let digests = BTreeSet::from_iter(candidates.iter().map(|&(_, _, digest)| digest.clone()));
             let holders = self.holders_of(digests).await;
             let mut purged = BTreeSet::new();
+            let mut is_complete = true;
             for (repository, readable, digest) in candidates {
                 let purged_from = |name: &RepositoryName| {
-                    list.repositories.get(digest).is_some_and(|names| names.contains(name))
+                    list.repositories.get(digest).into_iter().flatten().any(|(from, _)| from == name)
                 };
                 let is_purged = holders.get(digest).is_some_and(|holders| match readable {
                     Some(name) if purged_from(name) => !holders.repositories.contains(name),
@@ -126,10 +141,13 @@ impl Bin {
                 if is_purged {
                     purged.insert((repository.cloned(), digest.clone()));
                 } else {
+                    is_complete &=
+                        holders.get(digest).is_some_and(|holders| !holders.repositories.is_empty());
                     undecided.insert(digest.clone());
                 }
             }
-            Ok(PurgeNotice { version: list.version.clone(), purged, undecided })
+            let is_awaited = self.purges.caches.awaited_since(self.local.runtime.clock.monotonic()).is_some();
+            Ok(PurgeNotice { version: list.version.clone(), purged, undecided, is_complete, is_awaited })
         })
     }
 
@@ -147,10 +165,13 @@ impl Bin {
     async fn holders_of(&self, digests: BTreeSet<Digest>) -> BTreeMap<Digest, Holders> {
         let remembered = &self.purges.notices.holders;
         let now = self.local.runtime.clock.monotonic();
+        // What the members said before the latest purge is outdated.
+        let purged_at = self.purges.caches.awaited_since(now).unwrap_or_default();
+        let is_current = |holders: &Holders| purged_at <= holders.at && now < holders.at + HOLDERS_HOLD;
         let mut known = BTreeMap::new();
         let mut unknown = BTreeSet::new();
         for digest in digests {
-            if let Some(holders) = remembered.get(&digest).filter(|holders| now < holders.at + HOLDERS_HOLD) {
+            if let Some(holders) = remembered.get(&digest).filter(is_current) {
                 known.insert(digest, holders);
             } else {
                 unknown.insert(digest);
@@ -173,7 +194,7 @@ impl Bin {
         known
     }
 
-    async fn purge_list(&self) -> Result<Arc<PurgeList>, Error> {
+    pub(super) async fn purge_list(&self) -> Result<Arc<PurgeList>, Error> {
         let mut loaded = self.purges.notices.list.lock().await;
         let now = self.local.runtime.clock.monotonic();
         let view = self.local.view()?;

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `purge/header/TARGET` | a [`Header`] |
 //! | `purge/items/TARGET ID` | a list of [`Item`]s |
+//! | `purge/caches` | a marker of `purge_reports.rs` |
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -73,6 +74,10 @@ pub(super) enum Item {
     Part(Digest),
     /// A manifest or blob of the images that another image in the bin needs.
     Shared(Digest),
+    /// The layers of a named image, or of one of its platforms.
+    Layers(BTreeSet<Digest>),
+    /// The earlier items cover all content. Without this, a full disk may have taken only some.
+    Planned,
 }
 
 /// The record of one target, which may be empty.
@@ -83,6 +88,7 @@ pub(super) struct PurgeRecord<'a> {
     items: BTreeSet<Item>,
     /// Those of `items` that the full disk has not taken yet.
     unwritten: Vec<Item>,
+    is_header_written: bool,
 }
 
 /// A record in memory, while the full disk may lack it.
@@ -98,7 +104,14 @@ impl<'a> PurgeRecord<'a> {
     }
 
     pub(super) fn load(local: &'a LocalStorage, target: &'a Target) -> Result<Self, Error> {
-        let mut record = Self { local, target, header: None, items: BTreeSet::new(), unwritten: Vec::new() };
+        let mut record = Self {
+            local,
+            target,
+            header: None,
+            items: BTreeSet::new(),
+            unwritten: Vec::new(),
+            is_header_written: true,
+        };
         let view = local.view()?;
         record.header = view.row(&record.header_key())?.as_deref().map(decode).transpose()?;
         for text in view.rows_below(&record.items_prefix())?.values() {
@@ -107,7 +120,16 @@ impl<'a> PurgeRecord<'a> {
         Ok(record)
     }
 
+    pub(super) fn reload(&mut self) -> Result<(), Error> {
+        *self = Self::load(self.local, self.target)?;
+        Ok(())
+    }
+
+    /// `None` if the disk has all of it.
     pub(super) fn to_unsaved(&self) -> Option<UnsavedRecord> {
+        if self.is_header_written && self.unwritten.is_empty() {
+            return None;
+        }
         Some(UnsavedRecord { header: self.header.clone()?, items: self.items.iter().cloned().collect() })
     }
 
@@ -126,6 +148,14 @@ impl<'a> PurgeRecord<'a> {
         self.items.iter().filter_map(listed).collect()
     }
 
+    pub(super) fn layers(&self) -> impl Iterator<Item = &BTreeSet<Digest>> {
+        self.items.iter().filter_map(|item| if let Item::Layers(layers) = item { Some(layers) } else { None })
+    }
+
+    pub(super) fn is_planned(&self) -> bool {
+        self.items.contains(&Item::Planned)
+    }
+
     pub(super) fn images(&self) -> BTreeSet<Digest> {
         self.digests_of(|item| matches!(item, Item::Listed(_) | Item::Image(_)))
     }
@@ -141,10 +171,11 @@ impl<'a> PurgeRecord<'a> {
 
     fn digests_of(&self, is_wanted: impl Fn(&Item) -> bool) -> BTreeSet<Digest> {
         let digest = |item: &Item| match item {
-            Item::Listed(image) => image.digest.clone(),
-            Item::Image(digest) | Item::Part(digest) | Item::Shared(digest) => digest.clone(),
+            Item::Listed(image) => Some(image.digest.clone()),
+            Item::Image(digest) | Item::Part(digest) | Item::Shared(digest) => Some(digest.clone()),
+            Item::Layers(_) | Item::Planned => None,
         };
-        self.items.iter().filter(|item| is_wanted(item)).map(digest).collect()
+        self.items.iter().filter(|item| is_wanted(item)).filter_map(digest).collect()
     }
 
     /// Records a request.
@@ -159,15 +190,17 @@ impl<'a> PurgeRecord<'a> {
         let Some(header) = &mut self.header else { return Ok(()) };
         header.state = state;
         let text = json!(header).to_string();
-        self.write(self.header_key(), Some(text)).await.map(drop)
+        self.is_header_written = self.write(self.header_key(), Some(text)).await?;
+        Ok(())
     }
 
     pub(super) async fn add(&mut self, mut items: Vec<Item>) -> Result<(), Error> {
         items.retain(|item| self.items.insert(item.clone()));
-        items.append(&mut self.unwritten);
+        // The order is kept, so that `Planned` is written after what it covers.
+        items.splice(..0, self.unwritten.drain(..));
         for page in items.chunks(ITEMS_PER_ROW) {
             let key = self.items_prefix() + &hex_id(&*self.local.runtime.entropy, 8);
-            if !self.write(key, Some(json!(page).to_string())).await? {
+            if !self.unwritten.is_empty() || !self.write(key, Some(json!(page).to_string())).await? {
                 self.unwritten.extend_from_slice(page);
             }
         }

@@ -36,8 +36,10 @@ struct Row {
 pub(super) struct PurgeList {
     /// A hash of the keys of the rows, which are random; empty if there are none.
     pub(super) version: String,
-    /// The repositories from which each manifest and blob was purged.
-    pub(super) repositories: HashMap<Digest, Vec<RepositoryName>>,
+    /// These keys.
+    pub(super) rows: BTreeSet<String>,
+    /// The repositories from which each manifest and blob was purged, each with the stamp of the tombstones.
+    pub(super) repositories: HashMap<Digest, Vec<(RepositoryName, u64)>>,
 }
 
 impl PurgeList {
@@ -57,11 +59,12 @@ impl PurgeList {
         for (key, text) in &rows {
             let name = key[prefix.len()..].split(' ').next().unwrap_or_default();
             let Ok(repository) = RepositoryName::parse(name) else { continue };
-            for digest in decode(text)?.digests {
-                repositories.entry(digest).or_default().push(repository.clone());
+            let Row { digests, tombstone_ms } = decode(text)?;
+            for digest in digests {
+                repositories.entry(digest).or_default().push((repository.clone(), tombstone_ms));
             }
         }
-        Ok(Arc::new(Self { version, repositories }))
+        Ok(Arc::new(Self { version, rows: rows.into_keys().collect(), repositories }))
     }
 }
 
@@ -134,20 +137,29 @@ impl Bin {
         &self,
         repository: &RepositoryName,
         mut digests: BTreeSet<Digest>,
+        tombstone_ms: u64,
     ) -> Result<(), Error> {
         let view = self.local.view()?;
         for text in view.rows_below(&prefix(repository))?.values() {
-            for known in &decode(text)?.digests {
-                digests.remove(known);
+            let row = decode(text)?;
+            if row.tombstone_ms >= tombstone_ms {
+                for known in &row.digests {
+                    digests.remove(known);
+                }
             }
         }
         drop(view);
         for digests in Vec::from_iter(digests).chunks(DIGESTS_PER_ROW) {
             let key = prefix(repository) + &hex_id(&*self.local.runtime.entropy, 8);
-            let after = Some(json!(Row { digests: digests.to_vec() }).to_string());
+            let after = Some(json!(Row { digests: digests.to_vec(), tombstone_ms }).to_string());
             self.local.change_rows(vec![AccountChange { key, before: None, after }]).await?;
         }
         Ok(())
+    }
+
+    /// The keys of the rows that list what was purged from a repository.
+    pub(super) fn rows_of_purges(&self, repository: &RepositoryName) -> Result<Vec<String>, Error> {
+        Ok(self.local.view()?.rows_below(&prefix(repository))?.into_keys().collect())
     }
 
     /// A page of the purged manifests and blobs that a restore of the repository must leave out, and the `after` of the

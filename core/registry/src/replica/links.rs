@@ -8,7 +8,7 @@
 
 use dockless_local::{BlobLink, Error};
 use dockless_meta::{Command, NameChange, UnusedCause, View};
-use dockless_oci::manifest::ReferenceKind;
+use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
 
 use crate::replica::Replicas;
@@ -48,7 +48,8 @@ impl Replicas {
     /// Applies the tombstones among `merged`, the changes from other members: unlinks each deleted blob, unless it is
     /// referenced or was pushed again after the deletion.
     pub(crate) async fn unlink_deleted(&self, merged: &[NameChange]) -> Result<(), Error> {
-        for NameChange { repository, name, target, stamp, .. } in merged {
+        let earlier = earlier_tombstones(&self.local.view()?, merged)?;
+        for NameChange { repository, name, target, stamp, .. } in merged.iter().chain(&earlier) {
             // A change without a target is a tombstone.
             let (Reference::Digest(digest), None) = (name, target) else { continue };
             let link = self.link(&self.local.view()?, repository, digest)?;
@@ -63,4 +64,24 @@ impl Replicas {
         }
         Ok(())
     }
+}
+
+/// The tombstones of what the manifests referenced that `merged` has deleted. One that arrived before the tombstone of
+/// its manifest has left its blob linked.
+fn earlier_tombstones(view: &View, merged: &[NameChange]) -> Result<Vec<NameChange>, Error> {
+    let mut found = Vec::new();
+    for NameChange { repository, name, target, stamp, .. } in merged {
+        let (Reference::Digest(digest), None) = (name, target) else { continue };
+        let Some((media_type, text)) = view.bin().manifest(repository, digest)? else { continue };
+        let Ok(manifest) = ParsedManifest::parse(text.as_bytes(), Some(&media_type)) else { continue };
+        for part in manifest.facts.references {
+            // An older tombstone may precede the push of this manifest.
+            if let Some(change) = view.change(repository, &Reference::Digest(part.digest))?
+                && change.stamp.time_ms >= stamp.time_ms
+            {
+                found.push(change);
+            }
+        }
+    }
+    Ok(found)
 }

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use dockless_local::gc::Wait;
+use dockless_local::gc::remains::{Elsewhere, Holder};
 use dockless_local::{Error, Keep, Quota, StorageSettings, signature_tags};
+use dockless_meta::{Member, NodeId};
 use dockless_oci::media_type::{OCI_INDEX, OCI_MANIFEST};
 use dockless_oci::{Digest, Reference, Tag};
 use dockless_runtime::Disk as _;
@@ -14,7 +16,9 @@ use serde_json::json;
 
 use super::fixture::{Machine, context, image, name, on_both, tag};
 use crate::access::Pattern;
-use crate::{BinCursor, BinScope, CachedContent, Caller, Deletions, Restored, Settings};
+use crate::{
+    BinCursor, BinScope, CacheReport, CachedContent, Caller, CompleteRound, Deletions, Restored, Settings,
+};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
@@ -281,7 +285,10 @@ fn a_purge_removes_one_image_and_keeps_what_others_need() {
         machine.remove_repository();
         let reference = Reference::Tag(tag("b"));
         let purged = machine.run(machine.registry.bin().purge(&name("app"), Some(&reference))).unwrap();
-        assert_eq!(purged.kept, BTreeSet::from([&b"base"[..], b"{}"].map(Digest::sha256)));
+        assert_eq!(
+            BTreeSet::from_iter(purged.kept.into_keys()),
+            BTreeSet::from([&b"base"[..], b"{}"].map(Digest::sha256))
+        );
         assert!(!machine.keeps_file(b"secret"));
         assert_eq!(
             machine.restore(Some(Digest::sha256(&leaked).as_str())).unwrap_err(),
@@ -312,6 +319,99 @@ fn a_purge_names_an_earlier_image_of_the_tag_until_that_is_purged() {
         assert!(purge("a").unwrap().exposed.is_empty() && !machine.keeps_file(b"secret"));
         assert_eq!(purge("a").unwrap_err(), Error::ManifestUnknown);
     });
+}
+
+#[test]
+fn a_purge_names_the_images_that_share_its_layers() {
+    let machine = Machine::memory(Settings::default());
+    let purge = |reference| {
+        machine.remove(reference);
+        machine
+            .run(machine.registry.bin().purge(&name("app"), Some(&Reference::Tag(tag(reference)))))
+            .unwrap()
+    };
+    let in_prod = |own| Some(Elsewhere { repository: name("prod"), tag: Some(tag(own)) });
+    machine.push_layers("app", Some("a"), &[b"base", b"fine"]);
+    machine.push_layers("app", Some("b"), &[b"base", b"secret"]);
+    let promoted = machine.push_layers("app", Some("c"), &[b"base", b"promoted"]);
+    machine.push_layers("prod", Some("c"), &[b"base", b"promoted"]);
+
+    let purged = purge("b");
+    let holders = [Holder::Tag(tag("a")), Holder::Tag(tag("c")), Holder::OtherRepository(in_prod("c"))];
+    assert_eq!(purged.kept[&Digest::sha256(b"base")], BTreeSet::from(holders));
+    assert!(!purged.keeps_all_layers);
+
+    let purged = purge("c");
+    assert_eq!(purged.kept[&Digest::sha256(&promoted)], BTreeSet::from([Holder::Copy(in_prod("c"))]));
+    assert!(purged.keeps_all_layers);
+}
+
+#[test]
+fn a_purge_waits_for_caches_in_contact_and_names_the_others() {
+    let machine = Machine::memory(Settings::default());
+    let bin = machine.registry.bin();
+    let report = |name: &str, round| {
+        bin.note_cache(CacheReport { id: Some(name.to_owned()), name: name.to_owned(), round });
+    };
+    machine.push_layers("app", Some("a"), &[b"secret"]);
+    machine.remove("a");
+    report("gone", None);
+    machine.simulation.run_for(HOUR);
+    let purge_beside = |caches: &[&str]| {
+        let rounds = async {
+            for _ in 0..3 {
+                machine.registry.local.runtime.clock.sleep(Duration::from_secs(3)).await;
+                let notice = bin.purge_notice(&[], &|_| true).await.unwrap();
+                assert!(notice.is_awaited);
+                for cache in caches {
+                    report(cache, Some(CompleteRound { version: notice.version.clone(), age_ms: 0 }));
+                }
+            }
+        };
+        let app = name("app");
+        machine.run(futures_util::future::join(bin.purge(&app, None), rounds)).0.unwrap().caches
+    };
+    report("quick", None);
+    report("cut-off", None);
+    let caches = purge_beside(&["quick"]);
+    assert!(caches.pending.len() == 1 && caches.pending[0].starts_with("cut-off"), "{caches:?}");
+    assert!(caches.absent.len() == 1 && caches.absent[0].starts_with("gone"), "{caches:?}");
+    report("cut-off", None);
+    assert_eq!(purge_beside(&["quick", "cut-off"]).pending, [""; 0]);
+}
+
+#[test]
+fn a_tombstone_of_a_layer_counts_if_it_arrives_before_that_of_its_manifest() {
+    let machine = Machine::memory(Settings::default());
+    machine
+        .run(machine.registry.set_member(Some(Member { node: NodeId([2; 32]), accounts: false })))
+        .unwrap();
+    let manifest = machine.push_layers("app", None, &[b"secret"]);
+    machine.simulation.run_for(HOUR);
+    let other = Member { node: NodeId([3; 32]), accounts: false };
+    let now_ms = machine.registry.local.runtime.clock.unix_ms();
+    for digest in [Digest::sha256(b"secret"), Digest::sha256(&manifest)] {
+        let change = crate::delete::tombstone(&other, &name("app"), Reference::Digest(digest), now_ms);
+        machine.run(machine.registry.merge_changes(vec![change])).unwrap();
+    }
+    assert_eq!(machine.blob("app", &Digest::sha256(b"secret")), Err(Error::BlobUnknown));
+}
+
+#[test]
+fn a_purge_that_a_full_disk_has_not_recorded_is_not_confirmed_after_a_restart() {
+    let machine = Machine::durable(Simulation::new(1), Settings::default());
+    machine.push_layers("app", Some("a"), &[b"secret"]);
+    machine.push_layers("app", Some("b"), &[b"fine"]);
+    machine.remove("a");
+    let reference = Reference::parse("a").unwrap();
+    let purge = |machine: &Machine| machine.run(machine.registry.bin().purge(&name("app"), Some(&reference)));
+    let disk = machine.simulation.disk();
+    disk.set_capacity(1 << 40);
+    disk.set_capacity((1 << 40) - disk.free_bytes(Path::new("/")).unwrap() + 100_000);
+    machine.simulation.run_for(Duration::from_secs(5));
+    purge(&machine).unwrap_err();
+    disk.set_capacity(1 << 40);
+    purge(&machine.power_cycle(2, Settings::default())).unwrap_err();
 }
 
 #[test]

@@ -10,8 +10,8 @@ use dockless_common::error::ApiError;
 use dockless_common::reply;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, ErrorCode};
-use dockless_registry::CachedContent;
 use dockless_registry::access::{Action, Credentials, Namespace};
+use dockless_registry::{CachedContent, PurgeQuery};
 use dockless_rest::agents::PURGE_QUERY_BYTES_MAX;
 use http::{Method, StatusCode};
 
@@ -48,9 +48,22 @@ impl Handler {
         // The request changes nothing, and this keeps it out of the audit log.
         record.route = "member";
         let query = body.collect(PURGE_QUERY_BYTES_MAX).await?;
-        let cached: Vec<CachedContent> = serde_json::from_slice(&query).map_err(|error| {
+        let PurgeQuery { cached, mut report } = serde_json::from_slice(&query).map_err(|error| {
             ApiError::bad(ErrorCode::Unsupported, format!("the query is invalid: {error}"))
         })?;
+        let address = match connection.peer {
+            Peer::Guest(guest) => {
+                // A guest must not confirm a purge for another one.
+                report.id = Some(guest.node.to_string());
+                guest.address
+            }
+            Peer::Tcp(address) => Some(address.ip()),
+            Peer::Unix | Peer::Member(_) => None,
+        };
+        let kind = if is_guest { "guest" } else { "agent" };
+        let place = address.map(|address| format!(" at {}", address.to_canonical())).unwrap_or_default();
+        report.name = format!("the {kind} {}{place}", report.name);
+        self.registry.bin().note_cache(report);
         // The time of a comparison of digests says nothing about the receipt.
         let hash = |receipt: &str| Digest::sha256(receipt.as_bytes());
         let may_read = |content: &CachedContent| match (&content.repository, &content.receipt) {
