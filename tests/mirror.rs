@@ -150,6 +150,25 @@ async fn a_push_keeps_blobs_that_the_client_did_not_send() {
 }
 
 #[tokio::test]
+async fn in_an_outage_the_cached_tags_are_listed_as_incomplete_also_by_the_next_mirror() {
+    let registry = Process::start(&Options::default());
+    let image = ImageBuilder::new(1).build();
+    for tag in ["1", "2"] {
+        registry.client().push_image("team/app", Some(tag), &image).await;
+    }
+    let first = mirror_of(&registry, &[]);
+    let second = mirror_of(&first, &[]);
+    pull(&first.client(), "docker.io/team/app", "", &image).await;
+    drop(registry);
+    for node in [&first, &second] {
+        let listed = node.client().get("/v2/docker.io/team/app/tags/list").send().await.expect(200);
+        assert_eq!(listed.json()["tags"], serde_json::json!(["1"]));
+        assert!(listed.header("warning").unwrap().contains("may be incomplete"));
+    }
+    first.client().get("/v2/docker.io/team/other/tags/list").send().await.expect(503);
+}
+
+#[tokio::test]
 async fn an_image_unknown_upstream_is_unknown() {
     let registry = Process::start(&Options::default());
     let node = mirror_of(&registry, &[]);

@@ -51,5 +51,5 @@ pub use verified_stream::{OpenedStream, verified_blob};
 
 pub use attempts::Attempts;
 pub use dockless_access::Principal;
-pub use dockless_local::{Manifest, Page};
+pub use dockless_local::{Checked, Freshness, Manifest, Page};
 pub use dockless_spans::{LayerPart, PART_MEDIA_TYPE, PartRequest};

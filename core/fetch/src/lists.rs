@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_access::Principal;
-use dockless_local::{Checked, Error, LocalStorage, PAGE_ITEMS_MAX, Page};
+use dockless_local::{Checked, Error, Freshness, LocalStorage, PAGE_ITEMS_MAX, Page};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, Lru, timeout};
 use futures_util::future::join_all;
@@ -28,6 +28,9 @@ const LIST_MAX: Duration = Duration::from_secs(5);
 
 /// The time limit for the complete list of an upstream registry: 1,000 pages at 0.3 s each.
 const UPSTREAM_LIST_MAX: Duration = Duration::from_secs(300);
+
+/// How long a node with cached tags waits for the list of a registry whose last request failed.
+const RECOVERED_WITHIN: Duration = Duration::from_millis(500);
 
 /// How long a complete tag list is kept for a client that reads it page by page.
 const PAGING_MAX: Duration = Duration::from_secs(60);
@@ -53,7 +56,7 @@ pub struct SourceLists {
     sources: Arc<Sources>,
     visibilities: Arc<Visibilities>,
     /// The latest complete tag lists of mirrored repositories, and when they were read.
-    tag_lists: Lru<RequestContext, (Duration, Arc<[Tag]>)>,
+    tag_lists: Lru<RequestContext, (Duration, Arc<[Tag]>, Freshness)>,
     /// The latest referrers of each repository and subject, ordered by digest. Each request replaces its list, unless a
     /// source is down.
     referrer_lists: Lru<(RepositoryName, Digest), Arc<[Descriptor]>>,
@@ -76,38 +79,69 @@ impl SourceLists {
             return self.available_tags(context).await.with_gap().0;
         };
         Box::pin(self.visibilities.check_before_list(&context.repository)).await?;
+        Ok(self.mirrored_tags(&upstream, context).await?.0)
+    }
+
+    /// The list of an upstream registry, with the tags of the other sources. That registry may be a cache too, and mark
+    /// its list.
+    async fn mirrored_tags(
+        &self,
+        upstream: &TrackedSource,
+        context: &RequestContext,
+    ) -> Result<(Vec<Tag>, Freshness), Error> {
         let listed =
-            timeout(&*self.local.runtime.clock, UPSTREAM_LIST_MAX, upstream.source.tags(context)).await;
+            timeout(&*self.local.runtime.clock, UPSTREAM_LIST_MAX, upstream.source.checked_tags(context))
+                .await;
         let late = |_| Err(SourceError::Unavailable(format!("no list within {UPSTREAM_LIST_MAX:?}")));
-        let listed = listed
+        let (listed, freshness) = listed
             .unwrap_or_else(late)
-            .map_err(|error| unanswered(&[(upstream.traits.label.clone(), error)]))?;
+            .map_err(|error| unanswered(&[(upstream.traits.label.clone(), error)]))?
+            .complete()?;
         upstream.listed();
         let is_other_source =
             |tracked: &TrackedSource| tracked.source.is_present() && tracked.source.upstream().is_none();
         let sources = self.sources.all();
         let collected = self.ask_all(&sources, is_other_source, |tracked| tracked.source.tags(context)).await;
         let lists: Vec<Vec<Tag>> = collected.lists.into_iter().chain([listed]).flatten().collect();
-        if lists.is_empty() { Err(Error::NameUnknown) } else { Ok(lists.concat()) }
+        if lists.is_empty() { Err(Error::NameUnknown) } else { Ok((lists.concat(), freshness)) }
     }
 
-    /// Like [`SourceLists::tags`]. `continues` means that the client asks for a later page. It then gets the list that
-    /// was read for its first page.
-    pub async fn paged_tags(&self, context: &RequestContext, continues: bool) -> Result<Arc<[Tag]>, Error> {
-        let clock = &self.local.runtime.clock;
+    /// Like [`SourceLists::tags`], for a mirrored repository. `continues` means that the client asks for a later page. It
+    /// then gets the list that was read for its first page.
+    ///
+    /// If the upstream registry fails and this node has tags of the repository, the list is empty and stale.
+    pub async fn paged_tags(
+        &self,
+        context: &RequestContext,
+        continues: bool,
+    ) -> Result<(Arc<[Tag]>, Freshness), Error> {
+        let clock = &*self.local.runtime.clock;
         if continues
-            && let Some((read_at, tags)) = self.tag_lists.get(context)
+            && let Some((read_at, tags, freshness)) = self.tag_lists.get(context)
             && clock.monotonic() < read_at + PAGING_MAX
         {
-            return Ok(tags);
+            return Ok((tags, freshness));
         }
-        let tags: Arc<[Tag]> = self.tags(context).await?.into();
-        self.tag_lists.insert_with_cost(
-            context.clone(),
-            (clock.monotonic(), tags.clone()),
-            tags.len() as u64,
-        );
-        Ok(tags)
+        let upstream = self.sources.upstream_of(&context.repository).ok_or(Error::NameUnknown)?;
+        Box::pin(self.visibilities.check_before_list(&context.repository)).await?;
+        let has_copy = !self.local.view()?.tags(&context.repository, None, 1)?.is_empty();
+        let is_down = upstream.health.lock().failures() > 0;
+        let listing = Box::pin(self.mirrored_tags(&upstream, context));
+        let listed = if has_copy && is_down {
+            timeout(clock, RECOVERED_WITHIN, listing).await.ok()
+        } else {
+            Some(listing.await)
+        };
+        let is_unanswered =
+            |listed: &Result<_, Error>| has_copy && matches!(listed, Err(Error::Unavailable(_)));
+        let Some(listed) = listed.filter(|listed| !is_unanswered(listed)) else {
+            return Ok((Arc::from([]), Freshness::Stale));
+        };
+        let (tags, freshness): (Vec<Tag>, Freshness) = listed?;
+        let tags: Arc<[Tag]> = tags.into();
+        let entry = (clock.monotonic(), tags.clone(), freshness);
+        self.tag_lists.insert_with_cost(context.clone(), entry, tags.len() as u64);
+        Ok((tags, freshness))
     }
 
     /// The tags that sources have for a repository, unsorted and possibly with duplicates. Sources that fail are left

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_fetch::{
-    Attempts, BlobSender, BlobStream, DeltaAnswer, DeltaRequest, Manifest, PartRequest, REPLICATION_AGENT,
-    RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus, SourceTraits, StreamedBlob,
-    UNVERIFIED_HEADER, UpstreamName,
+    Attempts, BlobSender, BlobStream, Checked, DeltaAnswer, DeltaRequest, Freshness, Manifest, PartRequest,
+    REPLICATION_AGENT, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
+    SourceTraits, StreamedBlob, UNVERIFIED_HEADER, UpstreamName,
 };
 use dockless_oci::manifest::MANIFEST_BYTES_MAX;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag, media_type};
@@ -610,6 +610,13 @@ impl Source for UpstreamRegistry {
         let Some(repository) = self.remote_name(&context.repository) else { return Ok(None) };
         let names = Self::list(&self.client, &repository, "tags/list", |page: Tags| page.tags).await?;
         Ok(names.map(|names| names.iter().filter_map(|tag| Tag::parse(tag).ok()).collect()))
+    }
+
+    async fn checked_tags(&self, context: &RequestContext) -> Result<Checked<Option<Vec<Tag>>>, SourceError> {
+        let marked = || self.client.incomplete_lists.load(Ordering::Relaxed);
+        let before = marked();
+        let tags = self.tags(context).await?;
+        Ok(Checked::new(tags, Ok(if marked() == before { Freshness::Current } else { Freshness::Stale })))
     }
 
     /// Its content is not listed. Copies are listed from the ledger.

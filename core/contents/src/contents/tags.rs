@@ -60,7 +60,7 @@ impl Contents {
         self.fetcher.lists.available_tags(context).await
     }
 
-    /// Like [`Contents::tags`], but fails for a mirrored repository unless the upstream registry's list is complete.
+    /// Like [`Contents::tags`], but waits for the whole list of an upstream registry. Without it, the tags here are marked as stale.
     ///
     /// This protects programs that copy or update images based on the list, which would mistake a missing tag for a
     /// deleted tag.
@@ -76,14 +76,13 @@ impl Contents {
         Box::pin(async move {
             let limit = n.unwrap_or(PAGE_ITEMS_MAX).min(PAGE_ITEMS_MAX);
             let upstream = self.fetcher.lists.paged_tags(context, last.is_some()).await;
-            let page = match (self.tags_here(&context.repository, limit, last), upstream) {
-                (here, Err(Error::NameUnknown)) => here,
-                (Err(Error::NameUnknown), tags) => {
-                    Ok(Page::default().merged(tags?.iter().cloned(), last, limit))
-                }
-                (here, tags) => Ok(here?.merged(tags?.iter().cloned(), last, limit)),
+            let (here, (tags, freshness)) = match (self.tags_here(&context.repository, limit, last), upstream)
+            {
+                (here, Err(Error::NameUnknown)) => return here.map(Checked::current),
+                (Err(Error::NameUnknown), listed) => (Page::default(), listed?),
+                (here, listed) => (here?, listed?),
             };
-            page.map(Checked::current)
+            Ok(Checked::new(here.merged(tags.iter().cloned(), last, limit), Ok(freshness)))
         })
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dockless_fetch::conformance::Offer;
-use dockless_registry::Error;
+use dockless_registry::Freshness;
 
 use super::fixture::{Node, answer, context, settings};
 use super::mock::{Mock, Reply};
@@ -55,12 +55,13 @@ async fn a_slow_list_is_read_to_its_end_and_only_once() {
 }
 
 #[tokio::test]
-async fn a_list_that_breaks_off_or_loops_is_an_error() {
+async fn a_list_that_breaks_off_or_loops_gives_the_cached_tags_as_stale() {
     for fault in [Reply::unknown(), Reply::new(429, "{}"), Reply::new(200, "<html>"), page(3, 2)] {
         let (_, node) =
             registry(move |number| if number == 3 { fault.clone() } else { page(number, number + 1) }).await;
         let listed = node.registry.contents().all_tags(&context("hub/app"), None, None).await;
-        assert!(matches!(listed, Err(Error::Unavailable(_))), "{listed:?}");
+        let (cached, freshness) = listed.unwrap().complete().unwrap();
+        assert_eq!((cached.items.len(), freshness), (1, Freshness::Stale));
         let copies = node
             .registry
             .contents()
