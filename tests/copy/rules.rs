@@ -64,6 +64,17 @@ async fn changes_during_an_outage_arrive_after_a_restart() {
 }
 
 #[tokio::test]
+async fn an_image_that_the_source_refuses_counts_as_withheld() {
+    let (centre, site) = (start(), start());
+    push(&centre, "app:1", &image(1)).await;
+    apply(&centre, &format!("[[trust.policy]]\nrepositories = '**'\nkeys = ['{}']\n", key("p256.pub")))
+        .expect(0);
+    apply(&site, &rule("from", &centre, "repositories = ['app']")).expect(0);
+    assert_eq!(on(&site.data(), &["replicate", "r", "--json"]).expect(0).json()["comparison"]["withheld"], 1);
+    assert_eq!(digest(&site.client(), "app:1").await, None);
+}
+
+#[tokio::test]
 async fn only_signed_images_leave() {
     let (node, other) = (start(), start());
     let policy = format!("[[trust.policy]]\nrepositories = '**'\nkeys = ['{}']\n", key("p256.pub"));

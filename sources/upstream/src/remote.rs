@@ -26,7 +26,7 @@ use reqwest::{Response, Url};
 use serde::Deserialize;
 
 use crate::blob::Download;
-use crate::client::{CATALOG, Pace, Request, UpstreamClient, Write, is_web_page};
+use crate::client::{CATALOG, Pace, Request, UpstreamClient, Write, is_web_page, policy_refusal};
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::limits::Operation;
 use crate::login::Credentials;
@@ -191,6 +191,7 @@ impl RemoteRegistry {
         let repository =
             kinds.iter().find_map(|kind| Some(path.rsplit_once(kind)?.0)).unwrap_or_default().to_owned();
         let is_page = status.is_success() && is_web_page(&answer);
+        let is_blocked = policy_refusal(&answer).is_some();
         let reason = match self.client.reason(answer).await {
             _ if is_page => {
                 "with a web page: a proxy may want a login, or this is not the address of a registry"
@@ -200,6 +201,7 @@ impl RemoteRegistry {
             reason => format!("{status}: {reason}"),
         };
         match status {
+            _ if is_blocked => SourceError::Blocked(format!("cannot {what}: {name} answers {reason}")),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 self.denial(what, &self.client.with_refusal(&repository, reason)).await
             }

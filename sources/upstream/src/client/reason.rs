@@ -1,5 +1,6 @@
 //! The reason that a registry or its token server gives for a refusal.
 
+use dockless_fetch::ERROR_HEADER;
 use reqwest::Response;
 use serde_json::Value;
 
@@ -13,11 +14,15 @@ const SHOWN_MAX: usize = 300;
 const PLACES: [&str; 5] = ["/errors/0/message", "/details", "/error_description", "/message", "/error"];
 
 impl UpstreamClient {
-    /// The message in the body of a response; empty if it has none.
+    /// The message of a response; empty if it has none.
     pub(crate) async fn reason(&self, answer: Response) -> String {
+        // The response to a `HEAD` has no body.
+        let header = answer.headers().get(ERROR_HEADER).cloned();
+        let in_header = header.as_ref().and_then(|message| message.to_str().ok());
         let body = self.collect(answer, BYTES_MAX).await.unwrap_or_default();
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let reason = PLACES.iter().find_map(|place| body.pointer(place)?.as_str()).unwrap_or_default();
+        let reason = PLACES.iter().find_map(|place| body.pointer(place)?.as_str());
+        let reason = reason.or(in_header).unwrap_or_default();
         reason.chars().filter(|one| !one.is_control()).take(SHOWN_MAX).collect()
     }
 }

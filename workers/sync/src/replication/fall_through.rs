@@ -49,10 +49,15 @@ impl FallThrough {
 
     /// Tells the refusals that mean "no such image" from failures.
     async fn answer<T>(&self, answer: Result<Option<T>, SourceError>) -> Result<Option<T>, SourceError> {
-        let Err(error @ (SourceError::Denied(_) | SourceError::Refused(_))) = answer else { return answer };
+        let Err(error @ (SourceError::Denied(_) | SourceError::Blocked(_) | SourceError::Refused(_))) =
+            answer
+        else {
+            return answer;
+        };
         match (self.rule.remote.check().await, error) {
             // Many registries deny what does not exist. After the switch, the old address may lead to this registry.
-            (Ok(()), SourceError::Denied(_)) | (Err(SourceError::Refused(_)), _) => Ok(None),
+            (Ok(()), SourceError::Denied(_) | SourceError::Blocked(_))
+            | (Err(SourceError::Refused(_)), _) => Ok(None),
             (Ok(()), error) => Err(error),
             (Err(problem), _) => Err(SourceError::Unavailable(problem.to_string())),
         }

@@ -25,7 +25,7 @@ impl Pass<'_> {
         let originals = self.runner.rule.images.originals_of(&route.from);
         for original in &originals {
             let is_same = match source.ask(|source| source.resolve(original, &name, false)).await {
-                Err(SourceError::Denied(_)) => continue,
+                Err(SourceError::Denied(_) | SourceError::Blocked(_)) => continue,
                 current => current?.as_ref() == Some(digest),
             };
             let is_echo = if record.is_some() {

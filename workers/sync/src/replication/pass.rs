@@ -181,8 +181,14 @@ impl<'a> Pass<'a> {
         let (Task { route, tag, .. }, rule) = (task, &self.runner.rule);
         let inner = rule.images.inner(&route.from).unwrap_or_default();
         let record = self.runner.rows.record(inner, tag).map_err(failed)?;
-        let Some(digest) = self.at_source(task).await? else {
-            return self.follow_absence(task, inner, record).await;
+        let digest = match self.at_source(task).await {
+            Ok(Some(digest)) => digest,
+            Ok(None) => return self.follow_absence(task, inner, record).await,
+            // A move must not end without the image.
+            Err(SourceError::Blocked(_)) if !self.is_move() => {
+                return Ok(Some(Done::without_copy(Outcome::Withheld, record)));
+            }
+            Err(error) => return Err(error),
         };
         let subject = if self.is_move() { self.copier.subject_of(route, tag).await? } else { None };
         let image = subject.clone().unwrap_or(digest.clone());
@@ -192,6 +198,9 @@ impl<'a> Pass<'a> {
         let selected = record.as_ref().filter(|record| selection.is_some() && record.selection == selection);
         let plan = match self.plan(route, image, selected).await {
             Err(SourceError::Denied(_)) if rule.direction == Direction::Push => {
+                return Ok(Some(Done::without_copy(Outcome::Withheld, record)));
+            }
+            Err(SourceError::Blocked(_)) if !self.is_move() => {
                 return Ok(Some(Done::without_copy(Outcome::Withheld, record)));
             }
             plan => plan?,
