@@ -401,7 +401,7 @@ impl Users {
     }
 
     /// Lists of users are read and written again, as an administrator does.
-    async fn set_right(&self, host: &Host, right: Right, is_given: bool) -> Response {
+    pub(crate) async fn set_right(&self, host: &Host, right: Right, is_given: bool) -> Response {
         let edited = |lists: Vec<&Value>, user: &str| {
             let names = lists.into_iter().flat_map(|list| list.as_array()).flatten().flat_map(Value::as_str);
             let others = names.filter(|name| *name != user).chain(is_given.then_some(user));

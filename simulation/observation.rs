@@ -11,7 +11,7 @@ use crate::Checked;
 use crate::change::{Change, INDEX, PLATFORM, Right, Users};
 use crate::host::{Host, shown};
 use crate::objects::Objects;
-use crate::plan::{Action, FrontKind, HOME, Step, TAGS};
+use crate::plan::{Action, HOME, Step, TAGS};
 
 /// Something that has a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,14 +136,6 @@ impl Observer<'_> {
             (200, Some(number)) => number,
             (403, _) => return Ok(Seen::Refused),
             (404, _) => return Ok(Seen::Absent),
-            // A guest without members asks for a token before it refuses.
-            (401, _)
-                if self.users.setup.front == Some(FrontKind::Guest)
-                    && self.host.is_front()
-                    && !self.users.have_logins() =>
-            {
-                return Ok(Seen::Unavailable);
-            }
             (503.., _) => {
                 tracing::info!(response = shown(&response), "a pull is refused");
                 return Ok(Seen::Unavailable);

@@ -12,6 +12,7 @@ mod mirrors;
 mod names;
 mod objects;
 mod operations;
+mod outages;
 mod partitions;
 mod reconnections;
 mod releases;

@@ -5,7 +5,8 @@ mod machines;
 mod mirroring;
 mod sites;
 
-use dockless_oci::hex;
+use dockless_oci::{Digest, hex};
+use dockless_runtime::disk::{RealDisk, read_file};
 use dockless_testkit::client::parameter;
 use dockless_testkit::command::{on, run_with};
 use dockless_testkit::machine::swarm::meet;
@@ -86,6 +87,12 @@ pub(crate) async fn bearer(agent: &Client, (user, password): (&str, &str), repos
     let target = format!("/v2/token?scope=repository:{repository}:pull");
     let issued = agent.with_basic(user, password).get(&target).send().await.expect(200).json();
     format!("Bearer {}", issued["token"].as_str().unwrap())
+}
+
+/// What an agent has stored for outages.
+fn remembered(agent: &Machine) -> String {
+    String::from_utf8(read_file(&RealDisk, &agent.data().join("agent.json"), 1 << 20).unwrap_or_default())
+        .unwrap()
 }
 
 async fn sent_bytes(server: &Client) -> usize {
@@ -184,7 +191,7 @@ async fn private_layers_leave_the_cluster_once_and_reach_only_its_users() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_its_cluster_an_agent_serves_valid_tokens_and_what_was_public() {
+async fn without_its_cluster_an_agent_serves_known_logins_and_what_was_public() {
     let mut server = server();
     let alice = user(&server, "alice");
     let (secret, servers) = (server.run(&["cluster", "token", "--agent"]).expect(0).stdout, url(&server));
@@ -197,47 +204,89 @@ async fn without_its_cluster_an_agent_serves_valid_tokens_and_what_was_public() 
     server.run(&["public", "add", "alice/open"]).expect(0);
     pull(&client, "alice/open", "1", &public).await;
     pull(&owner, "alice/app", "1", &private).await;
-    let token = bearer(&client, ("alice", &alice), "alice/app").await;
-    // The repository becomes private, and gets an image that never was public.
-    server.run(&["public", "rm", "alice/open"]).expect(0);
-    owner.push_image("alice/open", Some("2"), &later).await;
-    let of_open = bearer(&client, ("alice", &alice), "alice/open").await;
-    for path in &paths("alice/open", &later)[1..] {
-        client.get(path).header("authorization", &of_open).send().await.expect(200);
-    }
+    let earlier = bearer(&client, ("alice", &alice), "alice/app").await;
+    // Nobody pulls this release while the cluster is up.
+    owner.push_image("alice/app", Some("2"), &later).await;
+    agent.run(&["prefetch", "cluster/alice/app:2"]).expect(0);
     until("the tags are not copied", async || {
         let has_tag = |name| agent.run(&["inspect", name]).code == Some(0);
         has_tag("cluster/alice/app:1") && has_tag("cluster/alice/open:1")
     })
     .await;
+    until("the cluster has not confirmed the release", async || {
+        let entry = Digest::sha256(format!("cluster/alice/app@{}", later.manifest.digest).as_bytes());
+        remembered(&agent).contains(&entry.hex()[..32])
+    })
+    .await;
+    assert!(!remembered(&agent).contains(&alice));
 
     server.kill();
     agent.stop();
     let agent = start_again(agent, &settings);
     let client = agent.client();
-    client.get("/v2/").send().await.expect(200);
+    client.get("/v2/").send().await.expect(401);
     client.get("/readyz?for=pulls").send().await.expect(200);
     pull(&client, "alice/open", "1", &public).await;
+    pull(&client.with_login("alice", &alice), "alice/app", "2", &later).await;
+    let token = bearer(&client, ("alice", &alice), "alice/app").await;
     for path in paths("alice/app", &private) {
         let served = client.get(&path).header("authorization", &token).send().await.expect(200);
         assert_eq!(served.header("warning").is_some(), path.ends_with("/1"), "{path}");
     }
-    let ([_, _, layer], [_, manifest, later_layer]) =
-        (paths("alice/app", &private), paths("alice/open", &later));
-    let forged = format!("{}AAAA", &token[..token.len() - 4]);
-    let refused = [
-        client.get(&layer),
-        client.get(&layer).header("authorization", &forged),
-        client.get(&layer).header("authorization", &of_open),
-        client.get(&manifest),
-        client.get(&later_layer),
+    let [_, _, layer] = paths("alice/app", &private);
+    let (of_open, wrong) = (
+        bearer(&client, ("alice", &alice), "alice/open").await,
+        bearer(&client, ("alice", "wrong"), "alice/app").await,
+    );
+    for (request, status) in [
+        (client.get(&layer), 401),
+        (client.get(&layer).header("authorization", &earlier), 401),
+        (client.get(&layer).header("authorization", &of_open), 401),
+        (client.get(&layer).header("authorization", &wrong), 503),
         // A push would skip the layer.
-        client.head(&layer).header("authorization", &token),
-        client.post("/v2/alice/app/blobs/uploads/").header("authorization", &token),
-    ];
-    for response in join_all(refused.map(|request| request.send())).await {
-        response.expect(503);
+        (client.head(&layer).header("authorization", &token), 503),
+        (client.post("/v2/alice/app/blobs/uploads/").header("authorization", &token), 503),
+    ] {
+        request.send().await.expect(status);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_an_outage_a_pod_moves_to_an_agent_that_never_saw_its_login() {
+    let mut server = server();
+    let (alice, bob) = (user(&server, "alice"), user(&server, "bob"));
+    let (secret, servers) = (server.run(&["cluster", "token", "--agent"]).expect(0).stdout, url(&server));
+    let [first, second] = agents(&[("AGENT_TOKEN", &secret), ("AGENT_SERVERS", &servers)]).await;
+    let (image, owner) = (ImageBuilder::new(1).build(), first.client().with_login("alice", &alice));
+    owner.push_image("alice/app", Some("1"), &image).await;
+    pull(&owner, "alice/app", "1", &image).await;
+    first.client().with_login("bob", &bob).get("/v2/alice/app/manifests/1").send().await.expect(403);
+    second.client().get("/v2/").send().await.expect(401);
+    until("the tag is not copied", async || first.run(&["inspect", "cluster/alice/app:1"]).code == Some(0))
+        .await;
+
+    server.kill();
+    pull(&second.client().with_login("alice", &alice), "alice/app", "1", &image).await;
+    second.client().with_login("bob", &bob).get("/v2/alice/app/manifests/1").send().await.expect(503);
+}
+
+#[tokio::test]
+async fn a_voucher_is_no_credential_and_only_caches_learn_who_may_pull() {
+    let server = server();
+    let (alice, client) = (user(&server, "alice"), server.client());
+    client
+        .with_basic("alice", &alice)
+        .push_image("alice/app", Some("1"), &ImageBuilder::new(1).build())
+        .await;
+    let login = client.with_basic("alice", &alice).get("/v2/").header("dockless-agent", "1").send().await;
+    let voucher = login.header("dockless-voucher").unwrap();
+    let manifest =
+        client.get("/v2/alice/app/manifests/1").header("authorization", format!("Bearer {voucher}"));
+    manifest.send().await.expect(401);
+    let form = format!("grant_type=refresh_token&refresh_token={voucher}");
+    client.post("/v2/token").body(form).send().await.expect(401);
+    let query = serde_json::json!({ "vouchers": [voucher], "repositories": [] }).to_string();
+    client.with_basic("alice", &alice).post("/agent/v1/consents").body(query).send().await.expect(401);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -267,7 +316,7 @@ async fn refusals_of_the_cluster_hold_for_cached_layers_and_during_an_outage() {
     }
     until("the tag is not copied", async || agent.run(&["inspect", "cluster/alice/open:1"]).code == Some(0))
         .await;
-    let [(public, _), (deleted, of_alice), (of_bob, bobs_token)] = &pulls;
+    let [(public, _), (deleted, _), (of_bob, bobs_token)] = &pulls;
 
     server.run(&["rm", "alice/app"]).expect(0);
     server.run(&["user", "set", "bob", "--disabled", "true"]).expect(0);
@@ -282,9 +331,9 @@ async fn refusals_of_the_cluster_hold_for_cached_layers_and_during_an_outage() {
     for path in public {
         agent.client().get(path).send().await.expect(200);
     }
-    for (paths, token) in [(deleted, of_alice), (of_bob, bobs_token)] {
+    for (paths, (user, password)) in [(deleted, ("alice", &alice)), (of_bob, ("bob", &bob))] {
         for path in paths {
-            agent.client().get(path).header("authorization", token).send().await.expect(503);
+            agent.client().with_basic(user, password).get(path).send().await.expect(503);
         }
     }
 }

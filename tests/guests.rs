@@ -173,7 +173,7 @@ async fn guests_share_a_layer_act_as_their_users_and_end_with_a_rotation() {
 
     server.run(&["swarm", "rotate"]).expect(0);
     let [_, _, last] = guests;
-    last.client().with_basic("alice", &alice).get("/v2/alice/app/tags/list").send().await.expect(503);
+    last.client().with_basic("alice", &alice).get("/v2/alice/app/manifests/2").send().await.expect(503);
     assert!(last.run(&["status"]).stdout.contains("the guest token was replaced"));
     let last = restart(last, &guest_token(&server));
     last.client().with_login("alice", &alice).get("/v2/alice/app/tags/list").send().await.expect(200);
@@ -209,10 +209,10 @@ async fn a_lone_guest_reports_no_engine_and_no_other_guests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
+async fn an_offline_guest_serves_each_user_what_they_may_pull() {
     let server = member(SECRET, None, &[ACCOUNTS], &[]);
     let (alice, root) = (user(&server, &["alice"]), user(&server, &["root", "--administrator"]));
-    let (bob, token) = (user(&server, &["bob"]), guest_token(&server));
+    let (bob, carol, token) = (user(&server, &["bob"]), user(&server, &["carol"]), guest_token(&server));
     let laptop = guest(&token);
     let (client, owner) = (laptop.client(), server.client().with_login("root", &root));
     let [private, public, of_bob] = [1, 2, 3].map(|seed| ImageBuilder::new(seed).build());
@@ -223,7 +223,7 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     pull(&client.with_login("alice", &alice), "alice/app", "1", &private).await;
     pull(&client.with_login("bob", &bob), "bob/app", "1", &of_bob).await;
     pull(&client, "alice/open", "1", &public).await;
-    assert_eq!(login_status(&client, "root", &root).await, 200);
+    assert_eq!(login_status(&client, "carol", &carol).await, 200);
     until("the tags are not copied", async || {
         let has_tag = |name| laptop.run(&["inspect", name]).code == Some(0);
         ["cluster/alice/app:1", "cluster/alice/open:1", "cluster/bob/app:1"].into_iter().all(has_tag)
@@ -240,7 +240,7 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     pull(&client, "alice/open", "1", &public).await;
     let ([_, _, layer], [of_bob, ..]) = (paths("alice/app", &private), paths("bob/app", &of_bob));
     let refused = [
-        (client.with_login("root", &root), &layer),
+        (client.with_login("carol", &carol), &layer),
         (client.with_login("alice", "wrong"), &layer),
         (client.with_basic("alice", "wrong"), &layer),
         (client.with_login("bob", &bob), &of_bob),
@@ -256,7 +256,7 @@ async fn an_offline_guest_serves_each_user_what_they_have_pulled() {
     // A week later.
     let (file, mut stored) =
         (laptop.data().join("agent.json"), serde_json::from_str::<Value>(&stored).unwrap());
-    for pull in stored["pulls"].as_array_mut().unwrap() {
+    for pull in stored["allowed_logins"].as_array_mut().unwrap() {
         pull[1] = (pull[1].as_u64().unwrap() - 7 * 24 * 3_600_000).into();
     }
     laptop.stop();

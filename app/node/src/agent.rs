@@ -23,7 +23,7 @@ use dockless_swarm::{Isolation, Swarm};
 use dockless_upstream::{
     Account, CLUSTER, Follower, Members, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
 };
-use futures_util::future::Either;
+use futures_util::future::{Either, select};
 use http::{HeaderValue, Request, Response};
 use parking_lot::Mutex;
 
@@ -41,6 +41,17 @@ const SERVERS_FILE: &str = "servers.json";
 
 /// How long an engine may take to look up a tag. Another agent waits two seconds for the whole answer.
 const ENGINE_ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// How long the servers may take for a probe if the cache can answer instead. With the delay before the probe and the
+/// hash of a password, the client has its answer within a second.
+const PROBE_FOR_CACHED: Duration = Duration::from_millis(500);
+
+/// The same if it cannot: while the servers have answered so far, and after they have failed.
+const PROBE_FOR_UNCACHED: Duration = Duration::from_secs(10);
+const PROBE_AFTER_FAILURE: Duration = Duration::from_secs(1);
+
+/// How long such a read is repeated before the first probe, which covers the restart of a server.
+const RETRIED_FOR: Duration = Duration::from_secs(2);
 
 /// The parts of a node that is an agent or a guest.
 pub(super) struct AgentParts {
@@ -161,6 +172,8 @@ impl AgentParts {
         }
         upkeep::start(context, upstreams.clone(), swarm.clone(), self.follower.lock().take());
         if self.registries.has_cluster() {
+            let following = self.agent.clone().follow_consents(registry.clone(), self.login.clone());
+            context.runtime.spawn("follow permissions", following);
             let purges = PurgeFollower::new(self.agent.clone(), registry.clone(), self.login.clone());
             context.runtime.spawn("follow purges", purges.run(context.runtime.clone()));
         }
@@ -238,6 +251,18 @@ impl Registries for AgentRegistries {
             Some(members) => {
                 members.forward(request, is_optional).await.map_err(|error| SendError::Failed(error.into()))
             }
+            None if !is_optional => {
+                let servers = self.servers.as_ref().ok_or(SendError::NoCluster)?;
+                let patience = if servers.is_failing() { PROBE_AFTER_FAILURE } else { PROBE_FOR_UNCACHED };
+                let away = async {
+                    self.clock.sleep(RETRIED_FOR).await;
+                    servers.until_away(patience).await
+                };
+                match select(self.send(request.map(Either::Left)), Box::pin(away)).await {
+                    Either::Left((answer, _)) => answer,
+                    Either::Right((why, _)) => Err(SendError::Failed(why.into())),
+                }
+            }
             None => {
                 let sending =
                     timeout(&*self.clock, REVALIDATION_TIMEOUT, self.send(request.map(Either::Left)));
@@ -247,6 +272,17 @@ impl Registries for AgentRegistries {
                     Err(late)
                 })
             }
+        }
+    }
+
+    async fn until_away(&self) {
+        let Some(servers) = &self.servers else { return };
+        let away = servers.until_away(PROBE_FOR_CACHED);
+        if self.is_guest() {
+            // A member may wait much longer for the one with the newest image of a tag.
+            away.await;
+        } else if timeout(&*self.clock, REVALIDATION_TIMEOUT, away).await.is_err() {
+            servers.note_failure(&SendError::TimedOut(REVALIDATION_TIMEOUT));
         }
     }
 

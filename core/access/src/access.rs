@@ -12,6 +12,7 @@ mod link;
 mod lockout;
 mod public_key;
 mod reserved;
+mod voucher;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -189,6 +189,13 @@ impl Guard {
     /// The caller for a user who has already been authenticated. `via` is the id of the personal or robot token that
     /// the user logged in with, if any. Refuses if that login would fail now.
     pub(super) async fn known(&self, user: &str, via: Option<&str>) -> Result<Caller, Refusal> {
+        let caller = self.look_up(user, via).await?;
+        self.last_uses.note(&caller, self.runtime.clock.unix_ms());
+        Ok(caller)
+    }
+
+    /// As [`Guard::known`], but does not count as a use of the login.
+    async fn look_up(&self, user: &str, via: Option<&str>) -> Result<Caller, Refusal> {
         let unavailable_if_unreadable = self.accounts.postpone_if_unreadable();
         let file = self.file().await;
         let mut directory = self.accounts.current().await;
@@ -202,11 +209,7 @@ impl Guard {
             directory = self.accounts.current().await;
         }
         self.check_confirmed(&file, &directory, user, via)?;
-        let caller = self
-            .known_in(&file, &directory, user, via)
-            .ok_or_else(|| unavailable_if_unreadable(Refusal::Invalid))?;
-        self.last_uses.note(&caller, self.runtime.clock.unix_ms());
-        Ok(caller)
+        self.known_in(&file, &directory, user, via).ok_or_else(|| unavailable_if_unreadable(Refusal::Invalid))
     }
 
     /// Refuses a login that waits for the OpenID provider to confirm a user.
@@ -305,13 +308,17 @@ impl Guard {
             return Ok(self.anonymous_caller(&*self.accounts.current().await));
         };
         let unavailable_if_unreadable = self.accounts.postpone_if_unreadable();
-        let caller = self.known(user, claims.via.as_deref()).await?;
+        let caller = self.look_up(user, claims.via.as_deref()).await?;
+        if claims.purpose != Purpose::Voucher {
+            self.last_uses.note(&caller, self.runtime.clock.unix_ms());
+        }
         // A token carries a fingerprint (a keyed hash) of its user's credential, so a new password revokes the token.
         // Nodes that share a key accept each other's access tokens even without a matching fingerprint, because
         // another node's password file may have different salts.
         let may_be_from_another_node = || {
             let unchanged = |file: &Arc<Passwords>| file.is_unchanged_since(user, claims.iat);
-            claims.purpose == Purpose::Access && self.passwords.as_ref().is_some_and(unchanged)
+            matches!(claims.purpose, Purpose::Access | Purpose::Voucher)
+                && self.passwords.as_ref().is_some_and(unchanged)
         };
         let proof = caller.origin.proof.as_deref();
         let is_valid = proof.is_some_and(|proof| self.signer.has_fingerprint(claims, proof.as_bytes()))

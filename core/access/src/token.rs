@@ -91,6 +91,8 @@ pub(super) enum Purpose {
     Session,
     /// A token that is embedded in a URL, for clients that cannot log in.
     Link,
+    /// Lets a cache ask what a login may pull. It is no credential.
+    Voucher,
 }
 
 /// The token was not issued by this node.

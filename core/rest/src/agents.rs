@@ -3,7 +3,7 @@
 //! An agent gets a list of servers from its cluster. Agents also exchange information about the images that they mirror
 //! from upstream registries.
 
-use dockless_oci::Digest;
+use dockless_oci::{Digest, RepositoryName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,34 @@ pub const PURGE_QUERY_DIGESTS_MAX: usize = 2_000;
 
 /// Its maximum size, which suffices if each digest has a repository with the longest name.
 pub const PURGE_QUERY_BYTES_MAX: usize = 2 << 20;
+
+/// The path to which an agent or guest posts a [`ConsentQuery`], and gets a [`ConsentAnswer`].
+pub const CONSENTS_PATH: &str = "/agent/v1/consents";
+
+/// The number of vouchers in one such query.
+pub const CONSENT_VOUCHERS_MAX: usize = 1_000;
+
+/// The number of its repositories.
+pub const CONSENT_REPOSITORIES_MAX: usize = 500;
+
+/// The number of its manifests, in all repositories together.
+pub const CONSENT_MANIFESTS_MAX: usize = 100;
+
+/// Its maximum size.
+pub const CONSENT_QUERY_BYTES_MAX: usize = 2 << 20;
+
+/// The response header in which a server tells an agent or guest what the client of a read may do in the repository.
+/// 0.4.0 does not send it.
+pub const PERMISSION_HEADER: &str = "dockless-permission";
+
+/// Its value for a client that may pull.
+pub const MAY_PULL: &str = "pull";
+
+/// Its value for a client that may pull, and may also get images that the trust policy refuses to others.
+pub const MAY_READ_BACK: &str = "read-back";
+
+/// Its value for all other clients.
+pub const MAY_NOT_PULL: &str = "none";
 
 /// The header that holds the id of the responding server. Every response at [`SERVERS_PATH`] has it.
 pub const SERVER_HEADER: &str = "dockless-server";
@@ -89,7 +117,7 @@ pub struct Publicity {
     pub cached_ms: Option<u64>,
 }
 
-/// Whether an upstream registry accepted one login for one repository.
+/// Whether a registry accepted one login for one repository.
 ///
 /// Of two decisions, the greater one in the derived order wins: the later one, or the refusal if the times are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -98,4 +126,57 @@ pub struct Consent {
     pub at_ms: u64,
     /// Whether the registry refused the login.
     pub is_refused: bool,
+    /// When the login expires, if that is known.
+    #[serde(default)]
+    pub expires_ms: Option<u64>,
+}
+
+/// Asks the servers who may pull what an agent or guest has cached.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ConsentQuery {
+    /// The logins that the cache knows.
+    pub vouchers: Vec<String>,
+    /// Its repositories by their names at the servers, each with the manifests to check.
+    pub repositories: Vec<(RepositoryName, Vec<Digest>)>,
+}
+
+/// The response to a [`ConsentQuery`], with its lists in the same order.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ConsentAnswer {
+    /// Whether the registry has logins.
+    pub has_logins: bool,
+    /// One for each voucher.
+    pub logins: Vec<LoginVerdict>,
+    /// One for each repository.
+    pub repositories: Vec<RepositoryVerdict>,
+}
+
+/// Whether a login would be accepted now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LoginVerdict {
+    /// It would.
+    Valid {
+        /// When it expires, in milliseconds since 1970.
+        expires_ms: Option<u64>,
+    },
+    /// It was revoked, or has expired.
+    Refused,
+    /// It cannot be checked now.
+    Unknown,
+}
+
+/// Who may pull from a repository, and what they get.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RepositoryVerdict {
+    /// The positions of the vouchers that may pull.
+    pub readers: Vec<usize>,
+    /// Whether clients without a login may.
+    pub is_public: bool,
+    /// If not, the name may mean a mirrored repository, and the verdict only says who certainly may not pull.
+    pub is_exact: bool,
+    /// The manifests that every reader gets. A manifest in neither list is undecided.
+    pub served: Vec<Digest>,
+    /// Those that are deleted, or that the trust policy refuses.
+    pub refused: Vec<Digest>,
 }

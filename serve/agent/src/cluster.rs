@@ -1,29 +1,24 @@
-//! Reads of the cluster's manifests and layers.
+//! Reads of the cluster's manifests, layers and lists.
 //!
 //! The cluster is asked about each manifest with the client's own credentials, so that moved tags, deletions, revocations
-//! and its trust policy count at once. Its permission also covers the layers of that manifest for a minute. While the
-//! cluster is down, a token is enough that the agent can verify, except for what the cluster has refused.
+//! and its trust policy count at once. Its permission also covers the layers of that manifest for a minute. Its answers
+//! are recorded for `outage.rs`.
 
 use bytes::Bytes;
-use dockless_common::auth::credentials::credentials;
 use dockless_common::call::Call;
+use dockless_common::error::ApiError;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_registry::{Credentials, DELTA_SUFFIX, SIMILAR_SUFFIX, SUPERSEDED_HEADER, UNCONFIRMED_HEADER};
+use dockless_registry::{Error, UNCONFIRMED_HEADER};
+use dockless_rest::agents::{MAY_NOT_PULL, MAY_READ_BACK, PERMISSION_HEADER};
 use dockless_rest::guests::RECEIPT_HEADER;
-use futures_util::future::Either;
-use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 
-use crate::copies::{DEPTH_MAX, parents};
-use crate::offline::lacks_subject;
-use crate::{Agent, Answer, CONSENT_HOLDS, Chunks, SendError, copies, forward};
-
-/// What the agent knows of a client without asking the cluster.
-struct Caller {
-    /// The digest of its token, if that is valid for pulls from the repository.
-    token: Option<Digest>,
-    is_anonymous: bool,
-}
+use crate::copies::parents;
+use crate::forward::Asked;
+use crate::logins::Client;
+use crate::outage::{Cached, Fallback};
+use crate::{Agent, Answer, CONSENT_HOLDS, copies, forward};
 
 impl Agent {
     pub(crate) async fn read_cluster(
@@ -33,10 +28,9 @@ impl Agent {
         endpoint: &Endpoint,
         copy: &RepositoryName,
     ) -> Answer {
-        let caller = self.caller(call, endpoint);
-        let (known, is_guest) = (copies::digest(call, endpoint, copy), self.logins.is_some());
+        let known = copies::digest(call, endpoint, copy);
         // A range of a blob that arrives from another guest would be served before it can be verified.
-        if is_guest
+        if self.registries.is_guest()
             && call.headers.contains_key(header::RANGE)
             && known.as_ref().is_none_or(|digest| !has_copy(call, copy, digest))
         {
@@ -47,115 +41,161 @@ impl Agent {
                 .iter()
                 .any(|manifest| self.was_just_allowed(call, copy, manifest))
         {
-            self.registries.note_reader(copy, self.authorization(call.headers).as_ref());
-            return self.serve_or_forward(call, uri, endpoint, copy, digest, caller.is_anonymous).await;
+            self.note_reader(call, endpoint, copy);
+            return self.serve_or_forward(call, uri, endpoint, copy, digest).await;
         }
-        let login = self.login_of(call).await;
-        let is_permitted = match &known {
-            _ if !is_guest => self.is_permitted_in_outage(call, &caller, copy, known.as_ref()),
-            Some(digest) => {
-                self.has_pulled(call, login.as_ref(), copy, digest)
-                    && !self.is_refused(call, copy, digest, DEPTH_MAX)
+        let is_list = matches!(endpoint, Endpoint::Tags { .. } | Endpoint::Referrers { .. });
+        let wants_content = *call.method == Method::GET && !is_list;
+        let mut request = forward::request(call, uri, Bytes::new());
+        request.headers_mut().remove(header::CONTENT_LENGTH);
+        if wants_content {
+            // The cluster answers 304 instead of the content.
+            for name in [header::RANGE, header::IF_RANGE, header::IF_MATCH] {
+                request.headers_mut().remove(name);
             }
-            None => false,
-        };
-        // containerd sends its credentials only after a challenge.
-        let may_log_in =
-            is_guest && caller.is_anonymous && known.is_some() && copies::tag(endpoint).is_some();
-        let answer = match self.ask_cluster(call, uri, is_permitted || may_log_in).await {
-            Ok(answer) if !answer.status().is_server_error() => answer,
-            // The copy of the tag is known to be outdated.
-            Ok(answer) if answer.headers().contains_key(SUPERSEDED_HEADER) => {
-                return forward::relay(call, answer).await;
-            }
-            failed => {
-                let is_layer_refused = described_layer(endpoint)
-                    .is_some_and(|layer| self.is_refused(call, copy, &layer, DEPTH_MAX));
-                let served = match &known {
-                    _ if !is_permitted || is_layer_refused => None,
-                    Some(digest) => copies::serve_stale(call, endpoint, copy, digest).await.ok(),
-                    // A delta reveals layers that the cluster may have refused.
-                    None if is_about_deltas(endpoint) => None,
-                    // Another agent may know the tag.
-                    None => copies::serve(call, endpoint, copy).await.ok(),
-                };
-                let is_refused = |digest| self.is_refused(call, copy, &digest, DEPTH_MAX);
-                return match served
-                    .filter(|served| !copies::digest_in(served.headers()).is_some_and(is_refused))
-                {
-                    Some(response) => Ok(response),
-                    None => match self.challenge(call, endpoint, login.as_ref()) {
-                        Some(challenge) => Err(challenge),
-                        None => forward::relay(call, failed.map_err(|why| self.unreachable(why))?).await,
-                    },
-                };
+            request.headers_mut().insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
+        }
+        let client = self.client(call, None).await;
+        let asked = self.ask_or(request, Box::pin(self.decide_offline(call, endpoint, copy))).await?;
+        let answer = match asked {
+            Asked::Answer(answer) => answer,
+            Asked::Offline(cached) => {
+                let served = self.serve_in_outage(call, endpoint, copy, cached?).await;
+                // Only the cluster knows that something does not exist.
+                return served.map_err(|error| match error.status {
+                    StatusCode::NOT_FOUND => {
+                        Error::Unavailable("no server answers, and this is not cached".to_owned()).into()
+                    }
+                    _ => error,
+                });
             }
         };
-        let (status, current) = (answer.status(), copies::digest_in(answer.headers()));
-        let receipt = answer.headers().get(RECEIPT_HEADER).and_then(|receipt| receipt.to_str().ok());
-        if let Some(receipt) = receipt {
-            self.memory.note_receipt(copy, receipt).await;
+        let (status, marks) = (answer.status(), answer.headers().clone());
+        if !is_list {
+            self.note_content(call, endpoint, copy, &client, status, &marks).await;
         }
-        // A client that may only push gets an answer to a `HEAD` too.
-        let is_pull = *call.method == Method::GET || caller.token.is_some();
-        let may_pull = is_pull && (status.is_success() || status == StatusCode::NOT_MODIFIED);
-        // A guest needs a login to confirm a deletion, and has none after a restart.
-        let is_tag_gone =
-            status == StatusCode::NOT_FOUND && known.is_some() && copies::tag(endpoint).is_some();
-        if may_pull || is_pull && is_tag_gone {
-            self.registries.note_reader(copy, self.authorization(call.headers).as_ref());
-        }
-        if let Some(login) = &login {
-            let allowed = if may_pull { current.as_ref() } else { None };
-            self.note_answer(login, copy, status, allowed).await;
-        }
-        if let Some(tag) = copies::tag(endpoint)
-            && (current.is_some() || status == StatusCode::NOT_FOUND)
-            && current != known
-        {
-            // The copy of the tag is needed only while the cluster is down.
-            let (registry, copy) = (call.registry.clone(), copy.clone());
-            self.runtime.spawn("copy of a tag", async move {
-                copies::update_tag(&registry, &copy, tag).await;
-            });
-        }
-        match (&current, &known) {
-            (Some(digest), _) if status.is_success() || status == StatusCode::NOT_MODIFIED => {
-                self.memory.forget_refused(copy, digest);
-                if may_pull {
-                    self.consents
-                        .insert(self.key_of_caller(call, copy, digest), self.runtime.clock.monotonic());
-                }
-            }
-            (_, Some(digest)) => self.note_refusal_of(call, &caller, copy, digest, status).await,
-            _ => {}
-        }
-        let Some(digest) =
-            current.filter(|_| status == StatusCode::NOT_MODIFIED && *call.method == Method::GET)
-        else {
+        self.note_denial(call, copy, &client, known.as_ref(), status, &marks).await;
+        let is_current = wants_content && status == StatusCode::NOT_MODIFIED;
+        let (true, Some(digest)) = (is_current, copies::digest_in(&marks)) else {
             return forward::relay(call, answer).await;
         };
-        let mut response =
-            self.serve_or_forward(call, uri, endpoint, copy, &digest, caller.is_anonymous).await?;
+        let mut response = self.serve_or_forward(call, uri, endpoint, copy, &digest).await?;
         for name in [header::WARNING, header::HeaderName::from_static(UNCONFIRMED_HEADER)] {
-            if let Some(mark) = answer.headers().get(&name) {
+            if let Some(mark) = marks.get(&name) {
                 response.headers_mut().entry(name).or_insert(mark.clone());
             }
         }
         Ok(response)
     }
 
-    fn caller(&self, call: &Call<'_>, endpoint: &Endpoint) -> Caller {
-        let now_s = self.runtime.clock.unix_ms() / 1000;
-        match (credentials(call.headers), endpoint.repository()) {
-            (Ok(Credentials::None), _) => Caller { token: None, is_anonymous: true },
-            (Ok(Credentials::Bearer(token)), Some(repository))
-                if self.memory.keys().iter().any(|key| key.allows_pull(&token, repository, now_s)) =>
-            {
-                Caller { token: Some(Digest::sha256(token.as_bytes())), is_anonymous: lacks_subject(&token) }
-            }
-            _ => Caller { token: None, is_anonymous: false },
+    /// What a client gets while no server answers, or its challenge; `None` if the cache cannot know.
+    async fn decide_offline(
+        &self,
+        call: &Call<'_>,
+        endpoint: &Endpoint,
+        copy: &RepositoryName,
+    ) -> Option<Result<Cached, ApiError>> {
+        let client = self.client(call, endpoint.repository()).await;
+        match self.fallback(call, endpoint, copy, client.login()).await {
+            Fallback::Serve(cached) => Some(Ok(cached)),
+            // containerd sends its credentials only after a challenge.
+            Fallback::NeedsLogin => self.challenge(call, endpoint, &client).map(Err),
+            Fallback::None => None,
         }
+    }
+
+    /// Records what a response says about a manifest or layer, and that the client may pull it.
+    async fn note_content(
+        &self,
+        call: &Call<'_>,
+        endpoint: &Endpoint,
+        copy: &RepositoryName,
+        client: &Client,
+        status: StatusCode,
+        headers: &HeaderMap,
+    ) {
+        if let Some(receipt) = headers.get(RECEIPT_HEADER).and_then(|receipt| receipt.to_str().ok()) {
+            self.memory.note_receipt(copy, receipt).await;
+        }
+        let (known, current) = (copies::digest(call, endpoint, copy), copies::digest_in(headers));
+        let permission = permission(headers);
+        // A client that may only push gets an answer to a `HEAD` too.
+        let is_pull = *call.method == Method::GET || permission.is_some_and(|word| word != MAY_NOT_PULL);
+        let is_found = status.is_success() || status == StatusCode::NOT_MODIFIED;
+        let (tag, is_gone) = (copies::tag(endpoint), status == StatusCode::NOT_FOUND);
+        // A guest needs a login to confirm the deletion of a tag, and has none after a restart.
+        if is_pull && (is_found || (is_gone && known.is_some() && tag.is_some())) {
+            self.note_reader(call, endpoint, copy);
+        }
+        if let Some(tag) = tag
+            && (is_found || is_gone)
+        {
+            self.memory.forget_tag(copy, &tag);
+            if current != known {
+                // The copy of the tag is needed only while the cluster is down.
+                let (registry, copy) = (call.registry.clone(), copy.clone());
+                self.runtime.spawn("copy of a tag", async move {
+                    copies::update_tag(&registry, &copy, tag).await;
+                });
+            }
+        }
+        let (true, Some(digest)) = (is_pull && is_found, current) else { return };
+        self.consents.insert(self.key_of_caller(call, copy, &digest), self.runtime.clock.monotonic());
+        if let Some(login) = client.login() {
+            self.renew_consent(copy, login);
+        }
+        // A pusher's image counts once `following.rs` has heard that others get it too.
+        if permission == Some(MAY_READ_BACK) {
+            return;
+        }
+        self.memory.forget_refused(copy, &digest);
+        self.memory.note_cached(copy, &digest, self.time_of_pull(copy, client.login()));
+        if *client == Client::Anonymous {
+            self.memory.note_public(copy, &digest);
+            self.public.note_repository(call.registry, copy, true).await;
+        }
+    }
+
+    /// Remembers a refusal, so that an outage does not undo it. One of a caller without permission says nothing about the
+    /// content, and one by the trust policy nothing about the caller.
+    async fn note_denial(
+        &self,
+        call: &Call<'_>,
+        copy: &RepositoryName,
+        client: &Client,
+        known: Option<&Digest>,
+        status: StatusCode,
+        headers: &HeaderMap,
+    ) {
+        let (is_about_caller, is_about_content) = match (status, permission(headers)) {
+            (StatusCode::NOT_FOUND, _) => (false, true),
+            (StatusCode::UNAUTHORIZED, None | Some(MAY_NOT_PULL))
+            | (StatusCode::FORBIDDEN, Some(MAY_NOT_PULL)) => (true, false),
+            // A server of 0.4.0 does not say which it is.
+            (StatusCode::FORBIDDEN, None) => (true, true),
+            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, Some(_)) => (false, true),
+            _ => return,
+        };
+        if let Some(digest) = known {
+            self.consents.remove(&self.key_of_caller(call, copy, digest));
+            // Unknown digests must not displace the other entries.
+            if is_about_content && has_copy(call, copy, digest) {
+                self.memory.note_refused(copy, digest).await;
+            }
+        }
+        match client {
+            Client::Anonymous if is_about_caller => {
+                self.public.note_repository(call.registry, copy, false).await
+            }
+            Client::Login(login) if is_about_caller && self.memory.consent(copy, login).is_some() => {
+                self.end_consent(copy, login).await;
+            }
+            _ => {}
+        }
+    }
+
+    fn note_reader(&self, call: &Call<'_>, endpoint: &Endpoint, copy: &RepositoryName) {
+        self.registries.note_reader(copy, self.authorization(call.headers, endpoint.repository()).as_ref());
     }
 
     fn key_of_caller(&self, call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> Digest {
@@ -169,77 +209,6 @@ impl Agent {
         allowed.is_some_and(|at| self.runtime.clock.monotonic() < at + CONSENT_HOLDS)
     }
 
-    fn is_permitted_in_outage(
-        &self,
-        call: &Call<'_>,
-        caller: &Caller,
-        copy: &RepositoryName,
-        digest: Option<&Digest>,
-    ) -> bool {
-        let has_token = caller.token.as_ref().is_some_and(|token| !self.memory.was_refused(copy, token));
-        digest.map_or(has_token, |digest| {
-            (has_token || self.memory.was_public(copy, digest))
-                && !self.is_refused(call, copy, digest, DEPTH_MAX)
-        })
-    }
-
-    /// Whether the cluster has refused content, or all manifests here that lead to it.
-    fn is_refused(&self, call: &Call<'_>, copy: &RepositoryName, digest: &Digest, depth: usize) -> bool {
-        if self.memory.was_refused(copy, digest) {
-            return true;
-        }
-        let parents = if depth == 0 { Vec::new() } else { parents(call.registry, copy, digest) };
-        !parents.is_empty() && parents.iter().all(|parent| self.is_refused(call, copy, parent, depth - 1))
-    }
-
-    /// Remembers a refusal, so that an outage does not undo it. One of a caller without permission says nothing about the
-    /// content.
-    async fn note_refusal_of(
-        &self,
-        call: &mut Call<'_>,
-        caller: &Caller,
-        copy: &RepositoryName,
-        digest: &Digest,
-        status: StatusCode,
-    ) {
-        if ![StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND].contains(&status) {
-            return;
-        }
-        self.consents.remove(&self.key_of_caller(call, copy, digest));
-        if caller.is_anonymous && status != StatusCode::NOT_FOUND {
-            self.memory.forget_public(copy, digest);
-        }
-        let refused = match status {
-            StatusCode::UNAUTHORIZED => caller.token.as_ref(),
-            // Unknown digests must not displace the other entries.
-            StatusCode::NOT_FOUND => has_copy(call, copy, digest).then_some(digest),
-            _ if caller.token.is_some() || caller.is_anonymous => Some(digest),
-            _ => None,
-        };
-        if let Some(refused) = refused {
-            self.memory.note_refused(copy, refused).await;
-        }
-    }
-
-    /// Sends the client's request, but so that a GET is answered 304 instead of the content.
-    async fn ask_cluster(
-        &self,
-        call: &Call<'_>,
-        uri: &Uri,
-        is_optional: bool,
-    ) -> Result<Response<Chunks>, SendError> {
-        let mut request = forward::request(call, uri, Either::Left(Bytes::new()));
-        if *call.method == Method::GET {
-            let headers = request.headers_mut();
-            for name in [header::RANGE, header::IF_RANGE, header::IF_MATCH] {
-                headers.remove(name);
-            }
-            headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
-        }
-        request.headers_mut().remove(header::CONTENT_LENGTH);
-        self.send(request, is_optional).await
-    }
-
     /// Serves a caller whom the cluster accepts. The cluster also sends what only the caller may read, or what the agent
     /// cannot store.
     async fn serve_or_forward(
@@ -249,13 +218,12 @@ impl Agent {
         endpoint: &Endpoint,
         copy: &RepositoryName,
         digest: &Digest,
-        is_anonymous: bool,
     ) -> Answer {
         match copies::serve_digest(call, endpoint, copy, digest).await {
             Ok(response) => {
-                self.memory.forget_refused(copy, digest);
-                if is_anonymous {
-                    self.memory.note_public(copy, digest);
+                // A purged layer may have been pushed again. Its manifest decides whether it is refused.
+                if matches!(endpoint, Endpoint::Blob { .. }) {
+                    self.memory.forget_refused(copy, digest);
                 }
                 Ok(response)
             }
@@ -267,14 +235,8 @@ impl Agent {
     }
 }
 
-/// The layer of which a request asks for more than its bytes, such as `DIGEST.index` with the names of its files.
-fn described_layer(endpoint: &Endpoint) -> Option<Digest> {
-    let Endpoint::Blob { digest, .. } = endpoint else { return None };
-    Digest::parse(digest.split_once('.')?.0).ok()
-}
-
-fn is_about_deltas(endpoint: &Endpoint) -> bool {
-    matches!(endpoint, Endpoint::Blob { digest, .. } if digest.ends_with(DELTA_SUFFIX) || digest.ends_with(SIMILAR_SUFFIX))
+fn permission(headers: &HeaderMap) -> Option<&str> {
+    headers.get(PERMISSION_HEADER)?.to_str().ok()
 }
 
 fn has_copy(call: &Call<'_>, copy: &RepositoryName, digest: &Digest) -> bool {

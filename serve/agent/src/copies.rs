@@ -16,6 +16,13 @@ const PARENTS_MAX: usize = 64;
 /// From a layer to its manifest, and from there to an index.
 pub(crate) const DEPTH_MAX: usize = 2;
 
+/// What the names of the copies of the cluster's repositories begin with.
+pub(crate) const CLUSTER_PREFIX: &str = "cluster/";
+
+pub(crate) fn is_of_cluster(copy: &RepositoryName) -> bool {
+    copy.as_str().starts_with(CLUSTER_PREFIX)
+}
+
 /// Answers a read of `endpoint` from the repository `copy`.
 pub(crate) async fn serve(call: &mut Call<'_>, endpoint: &Endpoint, copy: &RepositoryName) -> Answer {
     dockless_v2::answer_resolved(call, endpoint, copy).await
@@ -103,14 +110,4 @@ pub(crate) async fn update_tag(registry: &Registry, copy: &RepositoryName, tag: 
     let lookup = registry.contents().lookup(copy, &name, TagUse::Write, |_| std::future::ready(Ok(())));
     // The next request for the tag tries again.
     let _verdict = Box::pin(lookup).await;
-}
-
-/// Whether content itself `matches`, or a cached manifest that leads to it.
-pub(crate) fn is_part_of(
-    registry: &Registry,
-    copy: &RepositoryName,
-    digest: &Digest,
-    matches: impl Fn(&Digest) -> bool,
-) -> bool {
-    with_ancestors(registry, copy, digest).any(|whole| matches(&whole))
 }

@@ -1,6 +1,6 @@
 //! Passes requests on to the cluster with the client's own credentials. The agent adds none, so it cannot write.
 
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dockless_common::auth::challenge::TOKEN_PATH;
@@ -10,17 +10,18 @@ use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::reply;
-use dockless_registry::access::TokenKey;
-use dockless_registry::{Error, PUSHED_HEADER, STORED_HEADER, UNVERIFIED_HEADER};
+use dockless_oci::endpoint::Endpoint;
+use dockless_registry::{Error, PUSHED_HEADER, STORED_HEADER, SUPERSEDED_HEADER, UNVERIFIED_HEADER};
+use dockless_rest::agents::PERMISSION_HEADER;
 use dockless_rest::guests::RECEIPT_HEADER;
-use futures_util::future::Either;
+use futures_util::future::{Either, select};
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, header};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 
-use crate::{Agent, Answer, Chunks, SendError, offline};
+use crate::{Agent, Answer, Chunks, SendError, logins};
 
 /// How long after a failure the cluster is not asked if the agent can do without it, so that a pull waits only once.
-const FAILURE_HOLDS_MS: u64 = 1_000;
+const FAILURE_HOLDS: Duration = Duration::from_secs(1);
 
 /// A body of at most this size is kept in memory, so that it can be sent to another server. Nearly all manifests fit.
 const REPEATABLE_BYTES_MAX: usize = 1 << 20;
@@ -47,82 +48,117 @@ const SENT: [HeaderName; 14] = [
 ];
 
 /// The headers of the cluster that the client does not get.
-const DROPPED: [HeaderName; 6] = [
+const DROPPED: [HeaderName; 8] = [
     header::CONNECTION,
     header::DATE,
     header::TRANSFER_ENCODING,
     reply::TOKEN_KEY,
+    reply::VOUCHER,
+    HeaderName::from_static(PERMISSION_HEADER),
     HeaderName::from_static(RECEIPT_HEADER),
     HeaderName::from_static("keep-alive"),
 ];
 
+/// The result of [`Agent::ask_or`].
+pub(crate) enum Asked<T> {
+    /// The response of a server, which may be an error.
+    Answer(Response<Chunks>),
+    Offline(T),
+}
+
 impl Agent {
     pub(crate) async fn forward(&self, call: &mut Call<'_>, uri: &Uri) -> Answer {
-        // A request that comes back from `agent.servers` would do so without end.
-        if call.headers.contains_key(reply::AGENT) {
-            return Err(
-                Error::Denied("`agent.servers` leads to an agent: name servers there".to_owned()).into()
-            );
-        }
         let body = read_body(call.body).await?;
-        let answer = self.send(request(call, uri, body), false).await.map_err(|why| self.unreachable(why))?;
+        let answer = self.send(request(call, uri, body)).await.map_err(|why| self.unreachable(why))?;
         relay(call, answer).await
     }
 
-    /// Sends a request to the cluster. If the agent can do without the response, it waits only briefly.
+    /// Sends a request to the cluster. If no server answers, `offline` says what the cache can do instead. If that is
+    /// nothing, the request goes on.
+    pub(crate) async fn ask_or<T>(
+        &self,
+        request: Request<Bytes>,
+        offline: impl Future<Output = Option<T>>,
+    ) -> Result<Asked<T>, ApiError> {
+        let clock = &*self.runtime.clock;
+        let mut asking = Box::pin(self.send(request.map(Either::Left)));
+        let mut failure = None;
+        let was_just_away = self.away_at.lock().is_some_and(|at| clock.monotonic() < at + FAILURE_HOLDS);
+        if !was_just_away {
+            let answer = match select(&mut asking, self.registries.until_away()).await {
+                Either::Left((answer, _)) => Some(answer),
+                Either::Right(_) => None,
+            };
+            match answer {
+                Some(Ok(answer)) if is_verdict(&answer) => return Ok(Asked::Answer(answer)),
+                Some(Ok(answer)) => failure = Some(Ok(answer)),
+                unanswered => {
+                    *self.away_at.lock() = Some(clock.monotonic());
+                    failure = unanswered;
+                }
+            }
+        }
+        if let Some(instead) = offline.await {
+            return Ok(Asked::Offline(instead));
+        }
+        let answer = match failure {
+            Some(failure) => failure,
+            None => asking.await,
+        };
+        answer.map(Asked::Answer).map_err(|why| self.unreachable(why))
+    }
+
+    /// Sends a request to the cluster.
     pub(crate) async fn send(
         &self,
         mut request: Request<Either<Bytes, Chunks>>,
-        is_optional: bool,
     ) -> Result<Response<Chunks>, SendError> {
-        if let Some(authorization) = self.logins.as_ref().and_then(|_| self.authorization(request.headers()))
-        {
+        let is_read = request.method().is_safe();
+        // A token of this cache stands for the client's credentials, but only within its scope.
+        let authorization = match dockless_v2::endpoint(request.uri().path()) {
+            Ok(endpoint) if is_read && endpoint != Endpoint::Catalog => {
+                self.authorization(request.headers(), endpoint.repository())
+            }
+            _ => None,
+        };
+        if let Some(authorization) = authorization {
             request.headers_mut().insert(header::AUTHORIZATION, authorization);
         }
-        let secret = self.logins.as_ref().and_then(|_| offline::secret_of_headers(request.headers()));
-        // A guest can tell quickly whether any member is there.
-        let is_brief = is_optional || (self.logins.is_some() && request.method().is_safe());
+        let secret = logins::secret_of_headers(request.headers());
+        let is_repeatable = is_read || [TOKEN_PATH, "/token"].contains(&request.uri().path());
         let answer = match request.into_parts() {
-            (head, Either::Left(bytes)) if is_brief => {
-                self.send_briefly(Request::from_parts(head, bytes), is_optional).await?
+            (head, Either::Left(bytes)) if is_repeatable => {
+                self.registries.send_briefly(Request::from_parts(head, bytes), false).await?
             }
             (head, body) => self.registries.send(Request::from_parts(head, body)).await?,
         };
-        let key = answer.headers().get(reply::TOKEN_KEY).and_then(|key| TokenKey::parse(key.to_str().ok()?));
-        if let Some(key) = key {
-            self.memory.note_key(key);
+        if is_verdict(&answer) {
+            *self.away_at.lock() = None;
         }
-        let is_rejected = offline::rejects_credentials(answer.status(), answer.headers());
-        if is_rejected && let Some(secret) = secret {
-            self.forget_login(&secret).await;
+        let (head, chunks) = answer.into_parts();
+        if head.status == StatusCode::UNAUTHORIZED {
+            self.memory.note_has_logins(true);
         }
-        Ok(answer)
-    }
-
-    async fn send_briefly(
-        &self,
-        request: Request<Bytes>,
-        is_optional: bool,
-    ) -> Result<Response<Chunks>, SendError> {
-        let clock = &*self.runtime.clock;
-        let now_ms = || u64::try_from(clock.monotonic().as_millis()).unwrap_or(u64::MAX);
-        let failed_ms = self.cluster_failed_ms.load(Ordering::Relaxed);
-        if is_optional && failed_ms > 0 && now_ms().saturating_sub(failed_ms) < FAILURE_HOLDS_MS {
-            return Err(SendError::BackingOff);
+        if let Some(secret) = secret {
+            self.note_login(&secret, head.status, &head.headers).await;
         }
-        let answer = self.registries.send_briefly(request, is_optional).await;
-        if answer.is_err() {
-            self.cluster_failed_ms.store(now_ms(), Ordering::Relaxed);
-        }
-        answer
+        Ok(Response::from_parts(head, chunks))
     }
 
     /// `503` for a cluster that gave no answer.
     pub(crate) fn unreachable(&self, why: SendError) -> ApiError {
-        let who =
-            if self.logins.is_some() { "the registry of this guest" } else { "the cluster of this agent" };
+        let who = if self.registries.is_guest() {
+            "the registry of this guest"
+        } else {
+            "the cluster of this agent"
+        };
         Error::Unavailable(format!("{who} {why}")).into()
     }
+}
+
+/// Whether a response overrules the cache. With [`SUPERSEDED_HEADER`], the copy of a tag is known to be outdated.
+fn is_verdict(answer: &Response<Chunks>) -> bool {
+    !answer.status().is_server_error() || answer.headers().contains_key(SUPERSEDED_HEADER)
 }
 
 /// The client's request as the cluster gets it.

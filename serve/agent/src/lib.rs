@@ -3,17 +3,19 @@
 //! An agent has no users. The registry that an image comes from decides who may read it: `cluster.rs` and `upstream.rs`
 //! ask it, and `copies.rs` then serves the agent's copy. `forward.rs` passes all other requests on to the cluster,
 //! and `push.rs` turns pushed layers into deltas.
-//! A guest is an agent whose cluster is the members of its registry; `offline.rs` has its rules for outages, and
-//! `passage.rs` lets a member answer its REST API and console.
+//! While a registry is down, `outage.rs` decides instead, by what `logins.rs` and `following.rs` have recorded.
+//! A guest is an agent whose cluster is the members of its registry; `passage.rs` lets a member answer its REST API and
+//! console.
 
 mod cluster;
-mod consent;
 mod copies;
 mod destination;
+mod following;
 mod forward;
 mod imported;
+mod logins;
 mod memory;
-mod offline;
+mod outage;
 mod passage;
 mod password;
 mod public;
@@ -22,7 +24,6 @@ mod upstream;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,10 +45,12 @@ use dockless_runtime::{BoxFuture, Lru, Runtime, async_trait};
 use futures_util::future::Either;
 use futures_util::stream::BoxStream;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
+use parking_lot::Mutex;
 
 pub use crate::destination::{Destination, Subject};
+use crate::forward::Asked;
+use crate::logins::Session;
 use crate::memory::Memory;
-use crate::offline::Logins;
 use crate::password::PasswordHasher;
 pub use crate::public::PublicContent;
 
@@ -59,6 +62,9 @@ pub const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of remembered consents, about 100 bytes each.
 const CONSENTS_MAX: usize = 10_000;
+
+/// The number of remembered tokens. Each pull gets one.
+const SESSIONS_MAX: usize = 10_000;
 
 /// The manifest that `helm test` lets each machine pull. containerd reports a `400` with the address that sent
 /// it, which shows that it has asked the agent. It would pass over a `404`. An agent that cannot do its job sends `424`.
@@ -159,13 +165,16 @@ pub trait Registries: Send + Sync {
     /// Sends a request to the cluster. Its body is in memory or a stream.
     async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, SendError>;
 
-    /// As [`Registries::send`], but gives up after about [`REVALIDATION_TIMEOUT`]; a guest only if no member is there.
-    /// A guest also sends reads in this way that are not optional, and waits longer for them.
+    /// As [`Registries::send`], for a request that may be repeated. Gives up once no server is there, and sooner if the
+    /// request `is_optional`.
     async fn send_briefly(
         &self,
         request: Request<Bytes>,
         is_optional: bool,
     ) -> Result<Response<Chunks>, SendError>;
+
+    /// Ends when a client that the cache can serve should no longer wait for the cluster.
+    async fn until_away(&self);
 
     /// Whether the upstream registry of `copy` has `path`, such as `manifests/latest`, for `asker`.
     ///
@@ -180,9 +189,6 @@ pub enum SendError {
     /// The agent has no servers.
     #[error("is not configured")]
     NoCluster,
-    /// The request was not sent, because another one has just failed.
-    #[error("did not answer a moment ago")]
-    BackingOff,
     /// No response arrived within this time.
     #[error("does not answer within {0:?}")]
     TimedOut(Duration),
@@ -198,14 +204,14 @@ pub struct Agent {
     memory: Arc<Memory>,
     public: PublicContent,
     passwords: PasswordHasher,
-    /// Set on a guest.
-    logins: Option<Logins>,
+    /// The tokens that clients got through this cache, by their digests.
+    sessions: Lru<Digest, Session>,
     /// When a registry last let a caller pull from a repository, by [`Agent::consent_key`], or the cluster a manifest.
     consents: Lru<Digest, Duration>,
     /// Keeps the keys of `consents` from revealing passwords.
     salt: String,
-    /// When the cluster last did not answer, in milliseconds of the monotonic clock; 0 for never.
-    cluster_failed_ms: AtomicU64,
+    /// When the cluster was found to be away, on the monotonic clock; `None` if it has answered since.
+    away_at: Mutex<Option<Duration>>,
     /// What pushes have shown about the link to the cluster.
     uplink: LinkMemory,
 }
@@ -232,10 +238,10 @@ impl Agent {
                     shared_salt.unwrap_or_else(|| memory.salt().to_owned()),
                 ),
                 memory,
-                logins: registries.is_guest().then(Logins::new),
+                sessions: Lru::new(SESSIONS_MAX),
                 consents: Lru::new(CONSENTS_MAX),
                 salt: hex_id(&*runtime.entropy, 16),
-                cluster_failed_ms: AtomicU64::new(0),
+                away_at: Mutex::default(),
                 uplink: LinkMemory::default(),
                 runtime,
                 registries,
@@ -297,10 +303,13 @@ impl Agent {
             if !self.registries.has_cluster() {
                 return Some(false);
             }
-            let mut request = Request::new(Either::Left(Bytes::new()));
+            let mut request = Request::new(Bytes::new());
             *request.uri_mut() = Uri::from_static("/v2/");
             request.headers_mut().insert(reply::AGENT, HeaderValue::from_static("1"));
-            let status = self.send(request, true).await.ok()?.status();
+            let Ok(Asked::Answer(answer)) = self.ask_or(request, std::future::ready(Some(()))).await else {
+                return None;
+            };
+            let status = answer.status();
             if status.is_server_error() { None } else { Some(status.is_success()) }
         })
     }
@@ -317,12 +326,18 @@ impl Agent {
         path: &'a str,
     ) -> BoxFuture<'a, Answer> {
         Box::pin(async move {
-            let (has_cluster, is_guest) = (self.registries.has_cluster(), self.logins.is_some());
-            if is_guest && (path == TOKEN_PATH || path == "/token") {
+            let has_cluster = self.registries.has_cluster();
+            // A request that comes back from `agent.servers` would do so without end.
+            if has_cluster && call.headers.contains_key(reply::AGENT) {
+                return Err(Error::Denied(
+                    "`agent.servers` leads to an agent: name servers there".to_owned(),
+                )
+                .into());
+            }
+            if has_cluster && (path == TOKEN_PATH || path == "/token") {
                 return self.log_in(call, uri).await;
             }
-            if has_cluster && (path == TOKEN_PATH || path == "/token" || path.starts_with("/extensions/v2/"))
-            {
+            if has_cluster && path.starts_with("/extensions/v2/") {
                 return self.forward(call, uri).await;
             }
             if path != "/v2" && !path.starts_with("/v2/") {
@@ -334,17 +349,13 @@ impl Agent {
             }
             let endpoint = dockless_v2::endpoint(path)?;
             let is_read = *call.method == Method::GET || *call.method == Method::HEAD;
-            if is_guest && is_read && endpoint == Endpoint::Base {
-                return self.ping(call, uri).await;
-            }
+            let is_ping = is_read && endpoint == Endpoint::Base;
             let Some(repository) = endpoint.repository() else {
-                let answer = if has_cluster { self.forward(call, uri).await } else { Err(no_cluster()) };
-                // Without this answer, docker and podman would not ask for the images that need no cluster.
-                return match answer {
-                    Err(_) if is_read && endpoint == Endpoint::Base => {
-                        Ok(reply::json(StatusCode::OK, b"{}".to_vec()))
-                    }
-                    answer => answer,
+                return match (has_cluster, is_ping) {
+                    (true, true) => self.ping(call, uri).await,
+                    (true, false) => self.forward(call, uri).await,
+                    (false, true) => Ok(reply::json(StatusCode::OK, b"{}".to_vec())),
+                    (false, false) => Err(no_cluster()),
                 };
             };
             let is_local = call.address.is_none_or(|address| address.to_canonical().is_loopback());
@@ -400,6 +411,12 @@ impl Agent {
             (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Blob { .. })
                 if *call.method == Method::GET =>
             {
+                Box::pin(self.read_cluster(call, uri, endpoint, &copy)).await
+            }
+            (
+                Some(Location::Cluster { copy: Some(copy) }),
+                Endpoint::Tags { .. } | Endpoint::Referrers { .. },
+            ) if is_read && !call.headers.contains_key(STORED_HEADER) => {
                 Box::pin(self.read_cluster(call, uri, endpoint, &copy)).await
             }
             (Some(Location::Cluster { copy: Some(copy) }), Endpoint::Upload { repository, .. })

@@ -1,6 +1,5 @@
-//! What an agent must know while its registries are down, also after a restart: the keys of the cluster's tokens, which
-//! content was public, when it arrived, which logins were allowed, and what was refused since. A guest also remembers who
-//! has pulled what, and its receipts.
+//! What an agent or guest must know while its registries are down, also after a restart: which content was public, when it
+//! arrived, which logins were allowed, and what was refused since. A guest also remembers its receipts.
 //!
 //! Content is remembered by digest, because a repository may have become private since, and have new images.
 
@@ -10,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dockless_oci::{Digest, RepositoryName, Tag};
-use dockless_registry::access::TokenKey;
-use dockless_rest::agents::Consent;
+use dockless_rest::agents::{CONSENT_VOUCHERS_MAX, Consent};
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Runtime, StateFile, Worker};
+use hashlink::linked_hash_map::Entry;
 use hashlink::{LinkedHashMap, LinkedHashSet};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// The number of keys: servers with a key of their own have one each, and a rotation adds one.
-const KEYS_MAX: usize = 8;
+use crate::copies::is_of_cluster;
+use crate::outage::CONSENT_HOLDS_MS;
 
 /// The number of public manifests and layers, and that of refused ones: those of some thousand images.
 const ENTRIES_MAX: usize = 20_000;
@@ -33,32 +32,42 @@ const ENTRY_DIGITS: usize = 32;
 /// More than the entries need.
 const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// How long a guest without members serves a user what they have pulled: a week of travel.
-const PULL_HOLDS_MS: u64 = 7 * 24 * 3600 * 1000;
-
-/// A repeated pull is recorded after this time, so that not each one rewrites the file.
-const PULL_RENEWED_AFTER_MS: u64 = 3600 * 1000;
+/// The servers' repeated word on a login is recorded after this time, so that not each one rewrites the file.
+pub(crate) const RENEWED_AFTER_MS: u64 = 3600 * 1000;
 
 /// How often changes are written. What a crash loses is refused until its registry answers.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
+
+/// A login at the cluster. Times are in milliseconds since 1970.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct KnownLogin {
+    /// `None` if only another agent or a server of 0.4.0 has vouched for it, or if its password was refused.
+    voucher: Option<String>,
+    /// When the servers last accepted it, or refused it.
+    at_ms: u64,
+    is_refused: bool,
+    expires_ms: Option<u64>,
+}
 
 /// The content of the file, oldest entries first.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Stored {
-    keys: Vec<String>,
+    /// Whether the cluster had logins at its last answer.
+    has_logins: Option<bool>,
     public: Vec<String>,
     refused: Vec<String>,
     /// The salt of the hashes of credentials.
     salt: String,
-    /// Each with the time at which a member last allowed it, in milliseconds since 1970.
-    pulls: Vec<(String, u64)>,
+    /// By the hash of their credentials.
+    logins: Vec<(String, KnownLogin)>,
     /// Tags, each with its image and the time since which it is known to name that.
     tags: Vec<(String, (Digest, u64))>,
-    /// Logins for repositories of mirrored registries, each with the time of the registry's latest answer.
+    /// Logins for repositories, each with the time of the registry's latest answer.
     allowed_logins: Vec<(String, u64)>,
     refused_logins: Vec<(String, u64)>,
-    /// Content of mirrored registries, each with the time at which the agents first had it.
+    /// Content, each with the time at which the agents first had it.
     cached: Vec<(String, u64)>,
     /// Repositories, each with a member's confirmation that this guest was allowed to pull from it.
     receipts: Vec<(String, String)>,
@@ -66,17 +75,47 @@ struct Stored {
 
 #[derive(Default)]
 struct State {
-    keys: Vec<TokenKey>,
+    has_logins: Option<bool>,
     public: LinkedHashSet<String>,
     refused: LinkedHashSet<String>,
-    pulls: LinkedHashMap<String, u64>,
+    /// The one that a client has used last is at the end.
+    logins: LinkedHashMap<String, KnownLogin>,
     tags: LinkedHashMap<String, (Digest, u64)>,
     allowed_logins: LinkedHashMap<String, u64>,
     /// Apart from the allowed ones, which wrong passwords must not displace.
     refused_logins: LinkedHashMap<String, u64>,
     cached: LinkedHashMap<String, u64>,
+    /// The latest time in `cached` since the start.
+    latest_cached_ms: u64,
     receipts: LinkedHashMap<String, String>,
     is_changed: bool,
+}
+
+impl State {
+    /// The record of a login, which is made if necessary.
+    fn login(&mut self, login: &str) -> &mut KnownLogin {
+        if !self.logins.contains_key(login) && self.logins.len() >= CONSENT_VOUCHERS_MAX {
+            // The short-lived logins of builds must not displace a robot that seldom pulls.
+            let refused = self.logins.iter().find(|(_, known)| known.is_refused);
+            if let Some(oldest) = refused.or(self.logins.front()).map(|(oldest, _)| oldest.clone()) {
+                self.logins.remove(&oldest);
+                self.remove_consents(&oldest);
+            }
+        }
+        match self.logins.entry(login.to_owned()) {
+            // `or_insert_with` would count as a use.
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => place.insert(KnownLogin::default()),
+        }
+    }
+
+    /// Removes all consents of a login at the cluster.
+    fn remove_consents(&mut self, login: &str) {
+        let prefix = format!("{login} ");
+        self.allowed_logins.retain(|key, _| !key.starts_with(&prefix));
+        self.refused_logins.retain(|key, _| !key.starts_with(&prefix));
+        self.is_changed = true;
+    }
 }
 
 pub(crate) struct Memory {
@@ -95,19 +134,19 @@ impl Memory {
             tracing::warn!(%error, "cannot read which cached repositories are public; they are served only after their registries respond");
         });
         let stored = stored.ok().flatten().unwrap_or_default();
-        let keys = stored.keys.iter().filter_map(|key| TokenKey::parse(key)).collect();
         let (public, refused) = (stored.public.into_iter().collect(), stored.refused.into_iter().collect());
         // The file also marks the data directory as that of an agent.
-        let (pulls, tags) = (stored.pulls.into_iter().collect(), stored.tags.into_iter().collect());
+        let (logins, tags) = (stored.logins.into_iter().collect(), stored.tags.into_iter().collect());
         let state = Mutex::new(State {
-            keys,
+            has_logins: stored.has_logins,
             public,
             refused,
-            pulls,
+            logins,
             tags,
             allowed_logins: stored.allowed_logins.into_iter().collect(),
             refused_logins: stored.refused_logins.into_iter().collect(),
             cached: stored.cached.into_iter().collect(),
+            latest_cached_ms: 0,
             receipts: stored.receipts.into_iter().collect(),
             is_changed: true,
         });
@@ -120,19 +159,15 @@ impl Memory {
         memory
     }
 
-    /// The keys, the newest first.
-    pub(crate) fn keys(&self) -> Vec<TokenKey> {
-        self.state.lock().keys.iter().rev().copied().collect()
+    /// Whether the cluster has logins; `None` before its first answer.
+    pub(crate) fn has_logins(&self) -> Option<bool> {
+        self.state.lock().has_logins
     }
 
-    pub(crate) fn note_key(&self, key: TokenKey) {
+    pub(crate) fn note_has_logins(&self, has_logins: bool) {
         let mut state = self.state.lock();
-        if !state.keys.contains(&key) {
-            let surplus = (state.keys.len() + 1).saturating_sub(KEYS_MAX);
-            state.keys.drain(..surplus);
-            state.keys.push(key);
-            state.is_changed = true;
-        }
+        let earlier = state.has_logins.replace(has_logins);
+        state.is_changed |= earlier != Some(has_logins);
     }
 
     /// Whether this agent has served content to a caller without credentials, with the consent of its registry.
@@ -176,7 +211,7 @@ impl Memory {
         state.is_changed |= was_there;
     }
 
-    /// Whether the cluster's last word on content, or on the token with this digest, was a refusal.
+    /// Whether the cluster's last word on content was a refusal.
     pub(crate) fn was_refused(&self, copy: &RepositoryName, digest: &Digest) -> bool {
         self.state.lock().refused.contains(&entry(copy, digest))
     }
@@ -203,15 +238,28 @@ impl Memory {
 
     /// The registry's latest answer to the login with this hash.
     pub(crate) fn consent(&self, copy: &RepositoryName, login: &str) -> Option<Consent> {
-        let key = entry(copy, &login);
+        let key = consent_key(copy, login);
         let state = self.state.lock();
-        let refusal = state.refused_logins.get(&key).map(|&at_ms| Consent { at_ms, is_refused: true });
-        refusal.or(state.allowed_logins.get(&key).map(|&at_ms| Consent { at_ms, is_refused: false }))
+        let known = state.logins.get(login);
+        let expires_ms = known.and_then(|known| known.expires_ms);
+        let (at_ms, is_refused) =
+            match (state.refused_logins.get(&key), state.allowed_logins.get(&key), known) {
+                (Some(at_ms), ..) => (*at_ms, true),
+                (None, Some(at_ms), _) => (*at_ms, false),
+                (None, None, Some(known)) if known.is_refused => (known.at_ms, true),
+                (None, None, _) => return None,
+            };
+        Some(Consent { at_ms, is_refused, expires_ms })
     }
 
     pub(crate) fn note_consent(&self, copy: &RepositoryName, login: &str, consent: Consent) {
-        let key = entry(copy, &login);
+        let key = consent_key(copy, login);
         let state = &mut *self.state.lock();
+        if is_of_cluster(copy) && !consent.is_refused {
+            let known = state.login(login);
+            known.expires_ms = consent.expires_ms.or(known.expires_ms);
+            known.is_refused &= known.at_ms >= consent.at_ms;
+        }
         let (logins, others) = if consent.is_refused {
             (&mut state.refused_logins, &mut state.allowed_logins)
         } else {
@@ -222,8 +270,15 @@ impl Memory {
         if logins.len() > ENTRIES_MAX {
             logins.pop_front();
         }
-        state.is_changed |= earlier_ms
-            .is_none_or(|at_ms| at_ms / CONFIRMATION_SAVED_MS != consent.at_ms / CONFIRMATION_SAVED_MS);
+        let latest_cached_ms = state.latest_cached_ms;
+        state.is_changed |= earlier_ms.is_none_or(|at_ms| {
+            at_ms < latest_cached_ms || at_ms / CONFIRMATION_SAVED_MS != consent.at_ms / CONFIRMATION_SAVED_MS
+        });
+    }
+
+    /// Whether refusals that end no consent can be recorded without displacing those that do.
+    pub(crate) fn has_room_for_refusals(&self) -> bool {
+        self.state.lock().refused_logins.len() < ENTRIES_MAX / 2
     }
 
     /// When the agents first had content, in milliseconds since 1970.
@@ -237,6 +292,7 @@ impl Memory {
         let mut state = self.state.lock();
         if state.cached.to_back(&key).is_none_or(|known_ms| at_ms < *known_ms) {
             state.cached.insert(key, at_ms);
+            state.latest_cached_ms = state.latest_cached_ms.max(at_ms);
             state.is_changed = true;
         }
         if state.cached.len() > ENTRIES_MAX {
@@ -268,38 +324,80 @@ impl Memory {
         &self.salt
     }
 
-    /// Whether a member has allowed a pull or login recently enough.
-    pub(crate) fn has_pull(&self, key: &str) -> bool {
-        self.state
-            .lock()
-            .pulls
-            .get(key)
-            .is_some_and(|at_ms| self.runtime.clock.unix_ms().abs_diff(*at_ms) < PULL_HOLDS_MS)
+    /// Whether the cluster has accepted a login recently enough.
+    pub(crate) fn knows_login(&self, login: &str) -> bool {
+        let now_ms = self.runtime.clock.unix_ms();
+        self.state.lock().logins.get(login).is_some_and(|known| {
+            let is_expired = known.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms);
+            !known.is_refused && !is_expired && now_ms.abs_diff(known.at_ms) < CONSENT_HOLDS_MS
+        })
     }
 
-    pub(crate) fn note_pull(&self, key: String) {
-        let (mut state, now_ms) = (self.state.lock(), self.runtime.clock.unix_ms());
-        if state.pulls.get(&key).is_none_or(|at_ms| now_ms.abs_diff(*at_ms) >= PULL_RENEWED_AFTER_MS) {
-            state.pulls.insert(key, now_ms);
-            state.is_changed = true;
-        }
-        if state.pulls.len() > ENTRIES_MAX {
-            state.pulls.pop_front();
-        }
+    /// The logins that the servers can be asked about, each with its voucher.
+    pub(crate) fn vouchers(&self) -> Vec<(String, String)> {
+        let state = self.state.lock();
+        state
+            .logins
+            .iter()
+            .filter_map(|(login, known)| Some((login.clone(), known.voucher.clone()?)))
+            .collect()
     }
 
-    /// Forgets the pulls whose keys begin with `prefix`, also on the disk, because a crash must not undo a refusal.
-    pub(crate) async fn forget_pulls(&self, prefix: &str) {
-        {
-            let mut state = self.state.lock();
-            let before = state.pulls.len();
-            state.pulls.retain(|key, _| !key.starts_with(prefix));
-            if state.pulls.len() == before {
-                return;
-            }
-            state.is_changed = true;
+    /// The cluster has accepted the credentials of a client.
+    pub(crate) fn accept_login(&self, login: &str, voucher: Option<&str>, expires_ms: Option<u64>) {
+        let now_ms = self.runtime.clock.unix_ms();
+        let mut state = self.state.lock();
+        let known = state.login(login);
+        let is_changed = known.is_refused
+            || (known.voucher.is_none() && voucher.is_some())
+            || known.at_ms / RENEWED_AFTER_MS != now_ms / RENEWED_AFTER_MS;
+        if let Some(voucher) = voucher {
+            (known.voucher, known.expires_ms) = (Some(voucher.to_owned()), expires_ms);
         }
-        self.save().await;
+        (known.at_ms, known.is_refused) = (now_ms, false);
+        state.logins.to_back(login);
+        state.is_changed |= is_changed;
+    }
+
+    /// The cluster has accepted a voucher at `at_ms`.
+    pub(crate) fn confirm_login(&self, login: &str, at_ms: u64, expires_ms: Option<u64>) {
+        let mut state = self.state.lock();
+        let Some(known) = state.logins.get_mut(login).filter(|known| known.voucher.is_some()) else { return };
+        let is_changed = known.is_refused
+            || known.expires_ms != expires_ms
+            || known.at_ms / RENEWED_AFTER_MS != at_ms / RENEWED_AFTER_MS;
+        (known.at_ms, known.is_refused, known.expires_ms) = (at_ms, false, expires_ms);
+        state.is_changed |= is_changed;
+    }
+
+    /// Ends all consents of a known login, and returns whether that changes anything. A voucher that was refused itself is
+    /// kept, because its user may be enabled again. The caller saves the change.
+    pub(crate) fn refuse_login(&self, login: &str, keeps_voucher: bool) -> bool {
+        let now_ms = self.runtime.clock.unix_ms();
+        let mut state = self.state.lock();
+        let Some(known) = state.logins.get_mut(login) else { return false };
+        let loses_voucher = !keeps_voucher && known.voucher.take().is_some();
+        if known.is_refused && !loses_voucher {
+            return false;
+        }
+        (known.at_ms, known.is_refused) = (now_ms, true);
+        state.remove_consents(login);
+        true
+    }
+
+    /// Forgets the logins about which the servers cannot be asked, and refusals that have outlasted every consent.
+    pub(crate) fn forget_unfollowed_logins(&self) {
+        let now_ms = self.runtime.clock.unix_ms();
+        let mut state = self.state.lock();
+        let is_useless = |known: &KnownLogin| match known.is_refused {
+            true => now_ms.abs_diff(known.at_ms) >= CONSENT_HOLDS_MS,
+            false => known.voucher.is_none(),
+        };
+        let useless = state.logins.iter().filter(|(_, known)| is_useless(known));
+        for login in Vec::from_iter(useless.map(|(login, _)| login.clone())) {
+            state.logins.remove(&login);
+            state.remove_consents(&login);
+        }
     }
 
     /// Writes the file if something has changed.
@@ -316,18 +414,17 @@ impl Memory {
             if !std::mem::take(&mut state.is_changed) {
                 return Ok(());
             }
-            let keys = state.keys.iter().map(ToString::to_string).collect();
             let [public, refused] = [&state.public, &state.refused].map(|set| set.iter().cloned().collect());
-            let [pulls, allowed_logins, refused_logins, cached] =
-                [&state.pulls, &state.allowed_logins, &state.refused_logins, &state.cached]
+            let [allowed_logins, refused_logins, cached] =
+                [&state.allowed_logins, &state.refused_logins, &state.cached]
                     .map(|times| times.clone().into_iter().collect());
             let tags = state.tags.iter().map(|(key, image)| (key.clone(), image.clone())).collect();
             Stored {
-                keys,
+                has_logins: state.has_logins,
                 public,
                 refused,
                 salt: self.salt.clone(),
-                pulls,
+                logins: state.logins.clone().into_iter().collect(),
                 tags,
                 allowed_logins,
                 refused_logins,
@@ -348,6 +445,12 @@ fn insert(entries: &mut LinkedHashSet<String>, entry: String) -> bool {
         entries.pop_front();
     }
     is_new
+}
+
+/// The keys of one login at the cluster have a common prefix, so that they can end together.
+fn consent_key(copy: &RepositoryName, login: &str) -> String {
+    let entry = entry(copy, &login);
+    if is_of_cluster(copy) { format!("{login} {entry}") } else { entry }
 }
 
 fn entry(copy: &RepositoryName, reference: &impl std::fmt::Display) -> String {

@@ -27,7 +27,7 @@ impl Agent {
         origin.host.iter().for_each(|host| reply::set(headers, FORWARDED_HOST, host));
         headers.extend(call.headers.get(FORWARDED_PREFIX).map(|prefix| (FORWARDED_PREFIX, prefix.clone())));
         own_cookies(call.headers).iter().for_each(|cookies| reply::set(headers, header::COOKIE, cookies));
-        let mut answer = self.send(request, false).await.map_err(|why| self.unreachable(why))?;
+        let mut answer = self.send(request).await.map_err(|why| self.unreachable(why))?;
         // Members set it for guests of 0.4.0.
         answer.headers_mut().remove(reply::AGENT);
         forward::relay(call, answer).await

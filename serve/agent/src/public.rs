@@ -1,4 +1,4 @@
-//! Which content of mirrored registries is public, as this agent and the others know it. They serve that while its
+//! Which cached content is public, as this agent and the others know it. They serve that while its
 //! registry is down.
 
 use std::sync::Arc;
@@ -50,19 +50,67 @@ impl PublicContent {
             },
             Reference::Digest(digest) => Some((digest.clone(), 0)),
         };
-        let is_public = |(digest, _): &(Digest, u64)| {
-            copies::is_part_of(registry, copy, digest, |whole| self.memory.was_public(copy, whole))
-        };
-        let (public, since_ms) = known.clone().filter(is_public).unzip();
-        let is_private = self.memory.was_refused(copy, &whole_repository());
-        let consent = login.and_then(|login| self.memory.consent(copy, login));
         let image = known.as_ref().map(|(digest, _)| digest).or(in_engine.as_ref());
-        let cached_ms = image.and_then(|image| {
-            let wholes = copies::with_ancestors(registry, copy, image);
-            wholes.filter_map(|whole| self.memory.cached_ms(copy, &whole)).min()
-        });
+        let (is_public, cached_ms) =
+            image.map_or((false, None), |image| self.standing(registry, copy, image));
+        let (public, since_ms) = if is_public { known.clone().unzip() } else { (None, None) };
+        let is_private = self.is_private(copy);
+        let consent = login.and_then(|login| self.memory.consent(copy, login));
         let since_ms = since_ms.unwrap_or(0);
         Publicity { public, since_ms, is_private, tagged: known, in_engine, consent, cached_ms }
+    }
+
+    /// Whether content is public, and since when it is cached. The manifests that lead to it count too, unless they are
+    /// refused.
+    pub(crate) fn standing(
+        &self,
+        registry: &Registry,
+        copy: &RepositoryName,
+        digest: &Digest,
+    ) -> (bool, Option<u64>) {
+        if self.is_refused(registry, copy, digest) {
+            return (false, None);
+        }
+        let mut wholes = Vec::from_iter(copies::with_ancestors(registry, copy, digest));
+        wholes.retain(|whole| !self.memory.was_refused(copy, whole));
+        // Other registries also deny tags that do not exist, so their refusal says less about the rest.
+        let has_become_private = copies::is_of_cluster(copy) && self.is_private(copy);
+        let is_public = !has_become_private && wholes.iter().any(|whole| self.memory.was_public(copy, whole));
+        (is_public, wholes.iter().filter_map(|whole| self.memory.cached_ms(copy, whole)).min())
+    }
+
+    /// Whether the cluster has refused content, or all manifests here that lead to it.
+    pub(crate) fn is_refused(&self, registry: &Registry, copy: &RepositoryName, digest: &Digest) -> bool {
+        self.is_refused_within(copies::DEPTH_MAX, registry, copy, digest)
+    }
+
+    fn is_refused_within(
+        &self,
+        depth: usize,
+        registry: &Registry,
+        copy: &RepositoryName,
+        digest: &Digest,
+    ) -> bool {
+        if self.memory.was_refused(copy, digest) {
+            return true;
+        }
+        let parents = if depth == 0 { Vec::new() } else { copies::parents(registry, copy, digest) };
+        !parents.is_empty()
+            && parents.iter().all(|parent| self.is_refused_within(depth - 1, registry, copy, parent))
+    }
+
+    /// Whether the registry has last refused a repository to clients without a login.
+    pub(crate) fn is_private(&self, copy: &RepositoryName) -> bool {
+        self.memory.was_refused(copy, &whole_repository())
+    }
+
+    /// The caller saves the change.
+    pub(crate) fn set_private(&self, copy: &RepositoryName, is_private: bool) {
+        if is_private {
+            self.memory.add_refused(copy, &whole_repository());
+        } else {
+            self.memory.forget_refused(copy, &whole_repository());
+        }
     }
 
     /// Remembers and returns the public content of a tag or digest in the answers of agents.
@@ -93,7 +141,7 @@ impl PublicContent {
     pub(crate) async fn note_repository(&self, registry: &Registry, copy: &RepositoryName, is_public: bool) {
         if is_public {
             self.memory.forget_refused(copy, &whole_repository());
-        } else if registry.stored().has_repository(copy).unwrap_or(true) {
+        } else if !self.is_private(copy) && registry.stored().has_repository(copy).unwrap_or(true) {
             // Names that a client makes up must not displace the other entries.
             self.memory.note_refused(copy, &whole_repository()).await;
         }
@@ -106,7 +154,7 @@ impl PublicContent {
             Reference::Tag(tag) => self.memory.tag(copy, tag).is_some(),
             Reference::Digest(_) => self.memory.was_public(copy, &digest),
         };
-        if is_known || self.memory.was_refused(copy, &whole_repository()) {
+        if is_known || self.is_private(copy) {
             return;
         }
         match self.registries.serves(copy, &format!("manifests/{digest}"), Asker::Background).await {

@@ -71,7 +71,7 @@ impl Agent {
         let body = match forward::read_body(call.body).await? {
             Either::Right(body) => body,
             small => {
-                let answer = self.send(forward::request(call, uri, small), false).await;
+                let answer = self.send(forward::request(call, uri, small)).await;
                 return forward::relay(call, answer.map_err(|why| self.unreachable(why))?).await;
             }
         };
@@ -84,7 +84,7 @@ impl Agent {
         let push = Push { agent: self, call, uri, layer: layer.clone(), reader: Reader::new(layer.clone()) };
         // A guest is most often far from its registry, an agent near.
         let is_slow = match self.uplink.speed() {
-            LinkSpeed::Unknown => self.logins.is_some(),
+            LinkSpeed::Unknown => self.registries.is_guest(),
             speed => speed != LinkSpeed::Fast,
         };
         let mut answer = None;
@@ -124,7 +124,7 @@ impl Push<'_> {
     }
 
     async fn ask(&self, method: Method, uri: &Uri) -> Result<Response<Chunks>, SendError> {
-        self.agent.send(self.request(method, uri, Either::Left(Bytes::new())), false).await
+        self.agent.send(self.request(method, uri, Either::Left(Bytes::new()))).await
     }
 
     /// Passes the client's request on as it is, and measures the link.
@@ -132,7 +132,7 @@ impl Push<'_> {
         let clock = &self.agent.runtime.clock;
         let (began, waited) = (clock.monotonic(), self.layer.lock().await.waited);
         let request = forward::request(self.call, self.uri, Either::Right(self.reader.from(0)));
-        let sent = self.agent.send(request, false).await;
+        let sent = self.agent.send(request).await;
         if is_outage(&sent) {
             return self.finish(self.send_rest(Some(sent)).await?).await;
         }
@@ -165,7 +165,7 @@ impl Push<'_> {
                     }
                     let rest =
                         self.request(Method::PATCH, &location, Either::Right(self.reader.from(offset)));
-                    let sent = self.agent.send(rest, false).await;
+                    let sent = self.agent.send(rest).await;
                     if furthest.replace(offset).is_none_or(|before| before < offset) {
                         until = clock.monotonic() + OUTAGE_MAX;
                     }
@@ -284,7 +284,7 @@ impl Push<'_> {
         loop {
             let mut request = self.request(Method::PATCH, &self.upload(), Either::Left(window.clone()));
             request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(DELTA_MEDIA_TYPE));
-            match self.agent.send(request, false).await {
+            match self.agent.send(request).await {
                 Err(_) if clock.monotonic() < *until.get_or_insert(clock.monotonic() + OUTAGE_MAX) => {
                     clock.sleep(RETRY_AFTER).await;
                 }

@@ -8,10 +8,10 @@ use dockless_common::error::ApiError;
 use dockless_oci::endpoint::Endpoint;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::{Credentials, Error, SourceError};
-use dockless_rest::agents::Consent;
 use dockless_runtime::{BoxFuture, timeout};
 use http::{StatusCode, header};
 
+use crate::outage::{Cached, Fallback};
 use crate::{Agent, Answer, Asker, REVALIDATION_TIMEOUT, copies};
 
 /// How long a pull that can do without it waits for a registry that has failed last time.
@@ -82,7 +82,7 @@ impl Agent {
         if resolves_tag || !(is_public || self.has_consent(copy, hash)) {
             match Box::pin(self.check(call, endpoint, copy, login.as_ref())).await? {
                 Verdict::Allowed { is_for_all } => is_public = is_for_all,
-                Verdict::Stale(digest) => return self.serve_in_outage(call, endpoint, copy, &digest).await,
+                Verdict::Stale(cached) => return self.serve_in_outage(call, endpoint, copy, cached).await,
             }
         }
         let pulled_ms = self.time_of_pull(copy, hash);
@@ -94,9 +94,9 @@ impl Agent {
             // The consent is older than the outage, and only another agent knows the tag.
             if error.status.is_server_error()
                 && !resolves_tag
-                && let Fallback::Content(digest) = Box::pin(self.fallback(call, endpoint, copy, hash)).await
+                && let Fallback::Serve(cached) = Box::pin(self.fallback(call, endpoint, copy, hash)).await
             {
-                return self.serve_in_outage(call, endpoint, copy, &digest).await;
+                return self.serve_in_outage(call, endpoint, copy, cached).await;
             }
         }
         let response = served?;
@@ -137,9 +137,12 @@ impl Agent {
             if alone_for.is_zero() { None } else { timeout(clock, alone_for, &mut asking).await.ok() };
         let mut fallback = Fallback::None;
         if !matches!(answer, Some(Ok(_) | Err(SourceError::Denied(_)))) {
-            fallback = self.fallback(call, endpoint, copy, hash).await;
+            fallback = match self.fallback(call, endpoint, copy, hash).await {
+                Fallback::NeedsLogin if !is_for_mirror(call) => Fallback::None,
+                fallback => fallback,
+            };
         }
-        if answer.is_none() && fallback == Fallback::None {
+        if answer.is_none() && matches!(fallback, Fallback::None) {
             answer = Some(asking.await);
         } else if answer.is_none() && !alone_for.is_zero() {
             answer = timeout(clock, then_for, &mut asking).await.ok();
@@ -159,11 +162,7 @@ impl Agent {
             (Ok(true), _) => {
                 self.note_consent(copy, hash);
                 match hash {
-                    Some(hash) => self.memory.note_consent(
-                        copy,
-                        hash,
-                        Consent { at_ms: clock.unix_ms(), is_refused: false },
-                    ),
+                    Some(hash) => self.renew_consent(copy, hash),
                     None => self.public.note_repository(call.registry, copy, true).await,
                 }
                 Ok(Verdict::Allowed { is_for_all: login.is_none() })
@@ -183,7 +182,7 @@ impl Agent {
                 Err(refusal(copy, is_for_mirror(call), login.is_some()))
             }
             (Err(SourceError::Superseded(why)), _) => Err(Error::Unavailable(why).into()),
-            (Err(_), Fallback::Content(digest)) => Ok(Verdict::Stale(digest)),
+            (Err(_), Fallback::Serve(cached)) => Ok(Verdict::Stale(cached)),
             // containerd sends its login only after a challenge.
             (Err(_), Fallback::NeedsLogin) => Err(refusal(copy, true, false)),
             (Err(error), Fallback::None) => Err(Error::Unavailable(format!(
@@ -232,61 +231,6 @@ impl Agent {
         copies::digest(call, endpoint, copy).inspect(|digest| self.memory.forget_public(copy, digest));
         self.public.note_repository(call.registry, copy, false).await;
     }
-
-    /// What this agent and the others know for a request whose registry is down.
-    async fn fallback(
-        &self,
-        call: &Call<'_>,
-        endpoint: &Endpoint,
-        copy: &RepositoryName,
-        login: Option<&str>,
-    ) -> Fallback {
-        let reference = match (copies::tag(endpoint), copies::digest(call, endpoint, copy)) {
-            (Some(tag), _) => Reference::Tag(tag),
-            (None, Some(digest)) => Reference::Digest(digest),
-            (None, None) => return Fallback::None,
-        };
-        let own = self.public.publicity(call.registry, copy, &reference, login).await;
-        if let Some(digest) = own.public {
-            return Fallback::Content(digest);
-        }
-        let mut answers = self.registries.ask_agents(copy, &reference, login).await;
-        answers.push(own);
-        if let Some(digest) = self.public.adopt(copy, &reference, &answers) {
-            return Fallback::Content(digest);
-        }
-        let confirmed =
-            answers.iter().filter_map(|answer| answer.tagged.clone()).max_by_key(|(_, since_ms)| *since_ms);
-        let in_engine = answers.iter().rev().find_map(|answer| Some((answer.in_engine.clone()?, 0)));
-        let Some((digest, since_ms)) = confirmed.or(in_engine) else { return Fallback::None };
-        match login {
-            None if is_for_mirror(call) => Fallback::NeedsLogin,
-            Some(login) if self.adopt_consent(copy, login, &digest, &answers) => {
-                if let Reference::Tag(tag) = &reference {
-                    self.memory.note_tag(copy, tag, (digest.clone(), since_ms));
-                }
-                Fallback::Content(digest)
-            }
-            _ => Fallback::None,
-        }
-    }
-
-    async fn serve_in_outage(
-        &self,
-        call: &mut Call<'_>,
-        endpoint: &Endpoint,
-        copy: &RepositoryName,
-        digest: &Digest,
-    ) -> Answer {
-        let mut response = copies::serve_stale(call, endpoint, copy, digest).await?;
-        let media_type = response.headers().get(header::CONTENT_TYPE).cloned();
-        if let (Endpoint::Manifest { .. }, Some(bytes)) = (endpoint, response.body_mut().in_memory())
-            && self.memory.was_public(copy, digest)
-        {
-            self.public.note_parts(copy, bytes, media_type.as_ref().and_then(|value| value.to_str().ok()));
-        }
-        Ok(response)
-    }
 }
 
 /// A client's login for a mirrored registry. Only its hash outlives the request to that registry.
@@ -297,22 +241,13 @@ struct ClientLogin {
     hash: String,
 }
 
-/// What a client can get without its registry.
-#[derive(PartialEq, Eq)]
-enum Fallback {
-    Content(Digest),
-    /// A login may have consent for the content.
-    NeedsLogin,
-    None,
-}
-
 enum Verdict {
     Allowed {
         /// Whether the repository is public.
         is_for_all: bool,
     },
-    /// The registry is down, and the client may have this content.
-    Stale(Digest),
+    /// The registry is down, and the client may have this.
+    Stale(Cached),
 }
 
 /// Only a client that uses the agent as a mirror sends its login for that registry. Others send that for the cluster,

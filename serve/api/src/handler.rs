@@ -5,6 +5,7 @@ mod agent;
 mod browser;
 mod close;
 mod commands;
+mod consents;
 mod distribution;
 mod guest;
 mod head;

@@ -115,6 +115,13 @@ impl Call<'_> {
         self.read_back().map_or(self.gate(), |parts| self.gate().for_read_back(parts))
     }
 
+    /// Whether the caller, as a pusher, may get an image of `repository` that the trust policy refuses.
+    pub fn may_read_back(&self, repository: &RepositoryName) -> bool {
+        let has_rule =
+            self.registry.settings().policy.iter().any(|rule| rule.repositories.matches(repository.as_str()));
+        (has_rule || self.read_back().is_some()) && self.caller.is_entitled(repository, Action::Push)
+    }
+
     /// The blobs of a push that the node must read to translate its manifest. They cannot be signed yet.
     pub fn gate_for_push(&self) -> Gate<'_> {
         self.gate().with_permission(Action::Push).for_read_back(ReadBack::Everything)

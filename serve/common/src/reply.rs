@@ -32,6 +32,8 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub const AGENT: HeaderName = HeaderName::from_static("dockless-agent");
 /// `Dockless-Token-Key`: the key with which an agent verifies the token in a response.
 pub const TOKEN_KEY: HeaderName = HeaderName::from_static("dockless-token-key");
+/// `Dockless-Voucher`: with this, an agent or guest follows the permissions of the login in the request.
+pub const VOUCHER: HeaderName = HeaderName::from_static("dockless-voucher");
 /// `Dockless-Error`: the message of a 403 or 503.
 pub const ERROR: HeaderName = HeaderName::from_static(dockless_registry::ERROR_HEADER);
 

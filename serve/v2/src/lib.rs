@@ -28,7 +28,8 @@ use dockless_registry::{BlobContent, Error, RequestContext};
 use http::{Method, Response, StatusCode, header};
 
 pub use alias::read_in;
-pub use referrers::keep_pull_going;
+pub use lists::tag_page;
+pub use referrers::{keep_pull_going, referrers_page};
 
 type Answer = Result<Response<ResponseBody>, ApiError>;
 

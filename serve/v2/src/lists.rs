@@ -50,7 +50,7 @@ pub(super) async fn read_tags(
 }
 
 /// The response with a page of tags.
-pub(super) fn tag_page(
+pub fn tag_page(
     call: &Call<'_>,
     repository: &RepositoryName,
     page: &Page<Tag>,

@@ -1,5 +1,6 @@
 //! The referrers of a manifest.
 
+use dockless_common::body::response::ResponseBody;
 use dockless_common::call::Call;
 use dockless_common::error::ApiError;
 use dockless_common::lists::warn_if_stale;
@@ -27,12 +28,24 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
         true => (call.registry.contents().stored_referrers(repository, &subject, after)?, Freshness::Current),
         false => read(call, repository, &subject, &artifact_types, after).await?,
     };
+    let mut response = referrers_page(call, repository, &subject, &page, freshness);
+    if is_of_cache {
+        response.headers_mut().insert(STORED_HEADER, HeaderValue::from_static("true"));
+    }
+    Ok(response)
+}
+
+/// The response with a page of referrers.
+pub fn referrers_page(
+    call: &Call<'_>,
+    repository: &RepositoryName,
+    subject: &Digest,
+    page: &ReferrersPage,
+    freshness: Freshness,
+) -> Response<ResponseBody> {
     let mut response = reply::content(StatusCode::OK, OCI_INDEX, referrers_index(&page.descriptors).into());
     let headers = response.headers_mut();
     reply::set(headers, header::CACHE_CONTROL, "no-cache");
-    if is_of_cache {
-        headers.insert(STORED_HEADER, HeaderValue::from_static("true"));
-    }
     if page.filtered {
         headers.insert(reply::OCI_FILTERS_APPLIED, HeaderValue::from_static("artifactType"));
     }
@@ -42,7 +55,7 @@ pub(super) async fn list(call: &Call<'_>, repository: &RepositoryName, digest: &
         reply::set(headers, header::LINK, &link);
     }
     warn_if_stale(headers, freshness);
-    Ok(response)
+    response
 }
 
 /// Replaces the failure of an engine's request for referrers by an empty list.

@@ -127,7 +127,7 @@ impl Follower {
     /// Whether the last request to the servers has failed.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        self.servers.contact.problem().is_some()
+        self.servers.is_failing()
     }
 
     /// Asks all known servers for the list of the present ones.

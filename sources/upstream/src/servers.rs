@@ -1,6 +1,8 @@
 //! The servers of an agent's cluster. A request that fails at one is repeated at the next, or on a new connection,
 //! which a load balancer leads to another one.
 
+mod liveness;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,6 +20,7 @@ use http_body_util::StreamBody;
 use parking_lot::Mutex;
 use reqwest::{Body, ClientBuilder, Response, Url};
 
+use self::liveness::Liveness;
 use crate::contact::{LastContact, Outcome};
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::nearness::Nearness;
@@ -70,6 +73,7 @@ pub struct Servers {
     pub(crate) nearness: Nearness,
     /// When all servers last failed to confirm a tag.
     unconfirmed_at: Mutex<Option<Duration>>,
+    liveness: Mutex<Liveness>,
     read_max: Duration,
     clients: Mutex<Clients>,
     pub(crate) contact: LastContact,
@@ -175,6 +179,7 @@ impl Servers {
             unreached: Mutex::default(),
             nearness: Nearness::default(),
             unconfirmed_at: Mutex::default(),
+            liveness: Mutex::default(),
             read_max,
             clients: clients.into(),
             contact: LastContact::default(),
@@ -349,6 +354,7 @@ impl Servers {
             let mut attempt = Attempt { servers: self, origin, is_answered: false };
             let is_read = *method == Method::GET || *method == Method::HEAD;
             let limit = if is_read && number + 1 < attempts { self.read_max } else { ANSWER_MAX };
+            let sent_at = clock.monotonic();
             let sent = match &body {
                 Either::Left(bytes) => timeout(clock, limit, client.send(request.body(bytes.clone()))).await,
                 Either::Right(chunks) => Ok(client.send(request.body(shared_body(chunks.clone()))).await),
@@ -366,6 +372,9 @@ impl Servers {
                     if !is_repeatable || !is_temporary(answer.status()) || is_superseded(&answer) =>
                 {
                     attempt.is_answered = true;
+                    if is_read || target.starts_with("/agent/") {
+                        self.liveness.lock().note_response(sent_at, clock.monotonic());
+                    }
                     return Ok(answer);
                 }
                 Ok(Ok(answer)) => last = Ok(answer),

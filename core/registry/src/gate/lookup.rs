@@ -146,6 +146,22 @@ impl<'a> Gate<'a> {
         })
     }
 
+    /// Whether a pull of a manifest would succeed. Counts neither as a pull nor as a violation of the trust policy.
+    pub fn would_serve(
+        self,
+        context: &'a RequestContext,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            self.require(&context.repository, self.permission)?;
+            match self.registry.fetcher.find_head(context, &Reference::Digest(digest.clone())).await {
+                Err(Error::ManifestUnknown) => return Ok(false),
+                found => found?,
+            };
+            Ok(self.registry.policy.manifest_refusal(context, digest).await?.is_none())
+        })
+    }
+
     /// The use of a tag by a caller that has not named one.
     fn tag_use(self) -> TagUse {
         match self.purpose {

@@ -9,7 +9,7 @@ use dockless_common::swarm::SwarmAnswer;
 use dockless_oci::Digest;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::Error;
-use dockless_rest::agents::PURGES_PATH;
+use dockless_rest::agents::{CONSENTS_PATH, PURGES_PATH};
 use dockless_rest::caches::REPORT_PATH;
 use dockless_rest::guests::{GREETING_PATH, PERMIT_HEADER};
 use dockless_v2 as v2;
@@ -45,6 +45,7 @@ impl Handler {
                     SwarmAnswer::Blob(..) => Err(ApiError::no_such_endpoint()),
                 }
             }
+            CONSENTS_PATH => Box::pin(self.list_consents(request)).await,
             PURGES_PATH => Box::pin(self.list_purged_copies(request)).await,
             TOKEN_PATH | "/token" => self.answer_token(query, request).await,
             path if path == "/v2" || path.starts_with("/v2/") => {

@@ -24,7 +24,7 @@ use dockless_legacy::search;
 use dockless_oci::ErrorCode;
 use dockless_oci::endpoint::Endpoint;
 use dockless_registry::access::{Action, Caller, Credentials, Refusal};
-use dockless_rest::agents::{CERTIFICATES_PATH, PURGES_PATH, SERVERS_PATH};
+use dockless_rest::agents::{CERTIFICATES_PATH, CONSENTS_PATH, PURGES_PATH, SERVERS_PATH};
 use dockless_rest::caches::REPORT_PATH;
 use dockless_rest::guests::RECEIPT_HEADER;
 use dockless_runtime::pool::Lease;
@@ -32,7 +32,7 @@ use dockless_v2 as v2;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method, StatusCode, header};
 
-use super::{Answer, FromOtherMachine, Handler, Incoming, head, loopback, ollama};
+use super::{Answer, FromOtherMachine, Handler, Incoming, consents, head, loopback, ollama};
 
 /// The `Via` header of a node that queries the registry configured under `beside`. Two such nodes would query each
 /// other without end.
@@ -95,6 +95,7 @@ impl Handler {
             SERVERS_PATH => Box::pin(self.list_servers(request)).await,
             REPORT_PATH => Box::pin(self.answer_report(request)).await,
             CERTIFICATES_PATH => self.sign_certificates(&query, request),
+            CONSENTS_PATH => Box::pin(self.list_consents(request)).await,
             PURGES_PATH => Box::pin(self.list_purged_copies(request)).await,
             path if path.starts_with("/admin/v1/") || path.starts_with("/api/v1/") => {
                 self.answer_api(path, query, request).await
@@ -214,14 +215,15 @@ impl Handler {
                 .map_err(dockless_registry::Error::from)?,
             _ => None,
         };
-        let mut response = match &endpoint {
+        let answer = match &endpoint {
             Endpoint::Manifest { repository, reference }
                 if self.settings.protocols.docker_v1 && legacy::is_schema1(&call) =>
             {
-                legacy::answer_schema1(&self.legacy, &mut call, repository, reference).await?
+                legacy::answer_schema1(&self.legacy, &mut call, repository, reference).await
             }
-            _ => v2::answer(&mut call, &endpoint).await?,
+            _ => v2::answer(&mut call, &endpoint).await,
         };
+        let mut response = consents::inform_cache(&call, &endpoint, answer)?;
         if matches!(connection.peer, Peer::Guest(_))
             && response.status() == StatusCode::NOT_MODIFIED
             && let Some(receipt) = self.receipt_for(&call, &endpoint)

@@ -275,6 +275,9 @@ impl TokenRequest<'_> {
         if let Some(key) = key {
             reply::set(response.headers_mut(), reply::TOKEN_KEY, &key.to_string());
         }
+        if is_for_agent && let Some(voucher) = self.access.issue_voucher(caller) {
+            reply::set(response.headers_mut(), reply::VOUCHER, &voucher);
+        }
         Ok(response)
     }
 
