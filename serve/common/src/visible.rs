@@ -64,6 +64,15 @@ fn is_invisible(letter: char) -> bool {
     letter.escape_debug().len() > 1 && format!("a{letter}").escape_debug().count() > 2
 }
 
+/// Whether `bytes` are one line of printable ASCII, which [`escaped`] would not change.
+fn is_plain_line(bytes: &[u8], form: Form) -> bool {
+    let line = match bytes {
+        [line @ .., b'\n'] if form != Form::Word => line,
+        line => line,
+    };
+    line.iter().all(|byte| matches!(byte, b' '..=b'~'))
+}
+
 /// A writer that passes on [`escaped`] text. Bytes that are not UTF-8 become replacement characters. With
 /// [`Form::Message`], each write must be a whole message.
 pub struct Escaping<W: Write> {
@@ -86,6 +95,11 @@ impl<W: Write> Escaping<W> {
 
 impl<W: Write> Write for Escaping<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // Each request writes a line to the log, and nearly all are plain.
+        if self.pending.is_empty() && is_plain_line(bytes, self.form) {
+            self.inner.write_all(bytes)?;
+            return Ok(bytes.len());
+        }
         self.pending.extend_from_slice(bytes);
         let undecided = match self.pending.last() {
             Some(b'\r') => 1,
@@ -134,6 +148,17 @@ mod tests {
         let shown = escaped(&json, Form::Json);
         assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), TEXT);
         assert_eq!(escaped(&shown, Form::Word), shown);
+    }
+
+    #[test]
+    fn a_writer_escapes_ascii_like_any_text() {
+        for form in [Form::Word, Form::Message, Form::Lines] {
+            for text in ["plain\n", "two\nlines\n", "\u{1b}[2J\n", "\u{7f}", "\n"] {
+                let mut written = Vec::new();
+                Escaping::new(&mut written, form).write_all(text.as_bytes()).unwrap();
+                assert_eq!(String::from_utf8(written).unwrap(), escaped(text, form));
+            }
+        }
     }
 
     #[test]

@@ -197,7 +197,8 @@ impl TrustedProxies {
 
 /// Whether a request has forwarding headers, whoever wrote them.
 pub fn is_forwarded(headers: &HeaderMap) -> bool {
-    FORWARDING.iter().any(|name| headers.contains_key(*name))
+    // A lookup would parse each of these names again for every request.
+    headers.keys().any(|name| FORWARDING.contains(&name.as_str()))
 }
 
 /// Takes from an untrusted sender only that clients use TLS.
