@@ -61,8 +61,11 @@ impl Front {
         let configuration = match self.kind {
             FrontKind::Agent => {
                 let servers = Vec::from_iter(group.members().map(url));
+                // Further agents find the first one, as they would by multicast.
+                let first_agent = format!("swarm.bootstrap = ['10.0.0.{FRONT}:5001']\n");
+                let bootstrap = if self.host.is_front() { "" } else { &first_agent };
                 format!(
-                    "agent.token = {}\nagent.servers = {servers:?}\n",
+                    "agent.token = {}\nagent.servers = {servers:?}\n{bootstrap}",
                     token("cluster/agent-token").await?
                 )
             }

@@ -170,6 +170,12 @@ pub trait ArrivingFile: Send + Sync {
         Vec::new()
     }
 
+    /// Whether the first bytes are still on their way through the nodes before this one. The download does not count as
+    /// slow meanwhile: otherwise all nodes at the end of a long chain would switch to the registry.
+    fn is_on_its_way(&self) -> bool {
+        false
+    }
+
     /// Signals that a faster sender takes over, so the file will not become complete.
     fn overtaken(&self) {}
 

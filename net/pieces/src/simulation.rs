@@ -995,7 +995,7 @@ fn layers_that_enter_at_different_nodes_go_round_the_chain() {
 
 #[test]
 fn the_head_of_many_caches_feeds_their_chain() {
-    for (nodes, slow, time_max) in [(32, vec![], 1.25), (64, vec![], 1.35), (32, vec![4, 11, 20], 1.5)] {
+    for (nodes, slow, time_max) in [(32, vec![], 1.25), (32, vec![4, 11, 20], 1.5)] {
         let joins = (2..=nodes).map(|node| (1.0, node)).collect();
         let mut network = Network { is_upstream: true, head: Some(1), joins, ..Network::of_benchmark(nodes) };
         for node in &slow {

@@ -142,7 +142,7 @@ impl SenderProgress {
         rate(self.bytes - self.served_bytes, now.saturating_sub(self.served_at))
     }
 
-    /// Postpones the next trial, because the node itself has delayed the download and the sender is not to blame.
+    /// Postpones the next trial, because the sender is not to blame for a delay.
     pub(super) fn interrupt(&mut self, now: Duration) {
         self.mark_served(now);
         self.judged_from = self.judged_from.max(now + WINDOW);

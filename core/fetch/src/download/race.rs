@@ -306,6 +306,9 @@ impl Trials {
             self.record(0);
             let now = self.active_at;
             self.observe_link(offset);
+            if self.file.as_ref().and_then(Weak::upgrade).is_some_and(|file| file.is_on_its_way()) {
+                self.progress.interrupt(now);
+            }
             if self.round.is_none() && self.delta.as_ref().is_none_or(DeltaSwitch::allows_trials) {
                 let trial = self.downloads.pace.lock().begin(now, &self.progress);
                 self.round = trial.map(|trial| self.new_round(trial));

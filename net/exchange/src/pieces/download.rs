@@ -40,6 +40,9 @@ const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
 /// Falling back sooner would add load to the busiest member, and make further downloads fall back.
 const TURN_WITHIN: Duration = Duration::from_secs(90);
 
+/// How long the first piece may take to come down a chain. Each hop takes the time of one piece.
+const FIRST_PIECE_WITHIN: Duration = Duration::from_secs(30);
+
 /// After this time without a new piece, all members are asked for the missing pieces, unless bytes arrive steadily.
 const ASKED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -350,7 +353,7 @@ impl PieceDownload {
             // The pause grows with each hop if larger pieces follow smaller ones.
             let awaits_parent = self.blob.review(|exchange| exchange.is_following());
             let has_stalled = has_begun && !other_blobs_arrive && !awaits_parent;
-            if has_stalled || waited > TURN_WITHIN / 3 {
+            if has_stalled || waited > FIRST_PIECE_WITHIN {
                 tracing::debug!(digest = %self.blob.digest, ?waited, "no piece arrives; asking all neighbours");
                 self.blob.ask_all();
             }
@@ -392,6 +395,18 @@ impl ArrivingFile for PieceDownload {
             );
         }
         senders.iter().map(|node| label(&peers.member(node)).into()).collect()
+    }
+
+    fn is_on_its_way(&self) -> bool {
+        let peers = &self.pieces.peers;
+        let (since, arrived_before) = self.began;
+        let is_waiting = self.blob.arrived_bytes().load(Ordering::Relaxed) == arrived_before
+            && peers.runtime.clock.monotonic() < since + FIRST_PIECE_WITHIN;
+        let has_relay = {
+            let chain = self.pieces.chain.lock();
+            chain.follows_predecessors() && chain.parent() != Some(self.holder)
+        };
+        is_waiting && has_relay && peers.silence(&self.holder) < SILENT_AFTER
     }
 
     fn overtaken(&self) {
