@@ -5,5 +5,5 @@
 
 mod pieces;
 
-pub use pieces::Pieces;
 pub use pieces::download::PieceDownload;
+pub use pieces::{Lookup, Pieces};

@@ -28,7 +28,7 @@ mod upload_limit;
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ use tokio::sync::Notify;
 use self::chain::Ticketing;
 use self::connect::{INTRODUCED_WITHIN, Links};
 use self::election::FetcherElection;
+pub use self::head::Lookup;
 use self::precedence::Precedence;
 use self::queue::Queues;
 use self::shared::SharedBlob;
@@ -85,6 +86,8 @@ pub struct Pieces {
     /// This node's place in the chain. Lock it before the state of any blob.
     chain: Mutex<Chain<NodeId>>,
     ticketing: Ticketing,
+    /// The number of running [`Lookup`]s.
+    lookups: AtomicUsize,
     /// Held while a file for pieces is opened, so that two downloads of a blob get the same file.
     opening: tokio::sync::Mutex<()>,
     links: Links,
@@ -108,6 +111,7 @@ impl Pieces {
             election: FetcherElection::new(peers.clone()),
             queues: Queues::new(peers.clone()),
             ticketing: Ticketing::default(),
+            lookups: AtomicUsize::new(0),
             chain: Mutex::new(Chain::new(seed(&peers))),
             peers,
             locator,

@@ -494,6 +494,11 @@ impl<P: Copy + Ord> Chain<P> {
         }
     }
 
+    /// Records that the pull has lasted until `now`, although no blob had an exchange.
+    pub fn prolong_pull(&mut self, now: Duration) {
+        self.pulled_at = now;
+    }
+
     /// Measures progress, and updates this node's role and parent.
     ///
     /// `arrived` counts the bytes of all pieces. Call this several times a second, when an exchange begins, and during
@@ -743,6 +748,17 @@ mod tests {
         assert_eq!(last.number, 9);
         chain.on_skip(last);
         assert_eq!(chain.role(), Role::Aside);
+    }
+
+    #[test]
+    fn a_ticket_outlasts_a_slow_lookup_but_not_the_pull() {
+        let mut chain = Chain::<char>::new(1);
+        chain.on_ticket(Duration::ZERO, crate::Queue::new(1).issue(Duration::ZERO, 'a'));
+        chain.prolong_pull(2 * PULL_ENDED_AFTER);
+        chain.on_missing_blob(2 * PULL_ENDED_AFTER, None);
+        assert!(chain.is_head());
+        chain.on_missing_blob(4 * PULL_ENDED_AFTER, None);
+        assert_eq!(chain.first_ticket_due(), Some(Duration::ZERO));
     }
 
     #[test]

@@ -185,6 +185,9 @@ impl Pieces {
         survey.nearest = nearest;
         blobs.iter().for_each(|blob| blob.survey(&mut survey));
         let now = self.peers.runtime.clock.monotonic();
+        if self.lookups.load(Ordering::Relaxed) > 0 {
+            chain.prolong_pull(now);
+        }
         let before = chain.role();
         chain.update(now, self.arrived.load(Ordering::Relaxed), &survey);
         if chain.role() != before {

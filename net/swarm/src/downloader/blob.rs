@@ -99,8 +99,10 @@ impl Downloader {
         digest: &Digest,
         attempts: &Attempts,
     ) -> Result<Option<(Member, u64)>, SourceError> {
+        let lookup = self.pieces.begin_lookup(repository);
         // After wrong bytes, only a search avoids the member that may have sent them.
-        if !self.has_suspects(digest)
+        if lookup.is_some()
+            && !self.has_suspects(digest)
             && let Some(head) = Box::pin(self.pieces.fetch_at_head(repository, digest)).await
         {
             return Ok(Some(head));
