@@ -22,6 +22,7 @@ mod older_clients;
 mod operation;
 mod other_registries;
 mod sample;
+mod sites;
 mod storage;
 mod trust;
 mod volumes;

@@ -6,11 +6,12 @@ use super::conda;
 use crate::program::Program;
 
 /// What the tests start, by the file that shows it is there, and the package that brings it.
-const PACKAGES: [(&str, &str); 50] = [
+const PACKAGES: [(&str, &str); 51] = [
     ("/usr/bin/docker", "docker.io"),
     ("/usr/sbin/dockerd", "docker.io"),
     ("/usr/bin/podman", "podman"),
     ("/usr/bin/skopeo", "skopeo"),
+    ("/usr/bin/faketime", "faketime"),
     ("/usr/bin/zstd", "zstd"),
     ("/usr/bin/xz", "xz-utils"),
     ("/bin/bzip2", "bzip2"),
