@@ -16,6 +16,7 @@ use dockless_registry::{
     CacheReport, CachedContent, CompleteRound, Error, PurgeNotice, PurgeQuery, Registry,
 };
 use dockless_rest::agents::{PURGE_QUERY_BYTES_MAX, PURGE_QUERY_DIGESTS_MAX, PURGES_PATH};
+use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{Clock, Runtime, Worker};
 use dockless_upstream::CLUSTER;
 use futures_util::StreamExt as _;
@@ -26,6 +27,9 @@ const ASK_EVERY: Duration = Duration::from_secs(20);
 
 /// The same while a purge waits for the caches.
 const AWAITED_ASK_EVERY: Duration = Duration::from_secs(2);
+
+/// The purpose under which the ledger of a guest has its id.
+const GUEST_ID: &str = "purge-reports";
 
 /// Follows the purges of the registry behind an agent or guest.
 pub(super) struct PurgeFollower {
@@ -41,6 +45,8 @@ pub(super) struct PurgeFollower {
     complete: Option<(String, Duration)>,
     is_awaited: bool,
     host_name: String,
+    /// What a guest reports as its id. An agent has a key that lasts.
+    guest_id: Option<String>,
 }
 
 impl PurgeFollower {
@@ -54,10 +60,14 @@ impl PurgeFollower {
             complete: None,
             is_awaited: false,
             host_name: dockless_config::host_name(),
+            guest_id: None,
         }
     }
 
     pub(super) async fn run(mut self, runtime: Runtime) {
+        if self.agent.registries().is_guest() {
+            self.guest_id = Some(self.lasting_id(&runtime).await);
+        }
         let mut worker = Worker::every(&runtime, "deleting the copies of purged images", ASK_EVERY);
         while worker.next_round().await {
             let version = self.version.clone();
@@ -69,6 +79,19 @@ impl PurgeFollower {
             worker.set_period(if is_awaited { AWAITED_ASK_EVERY } else { ASK_EVERY });
             worker.record(&result);
         }
+    }
+
+    /// A guest has a new key at each start. Under that, a purge would go on waiting for the guest as it was before.
+    async fn lasting_id(&self, runtime: &Runtime) -> String {
+        let keys = self.registry.shared_keys();
+        if let Some(id) = keys.list(GUEST_ID).ok().and_then(|ids| ids.into_iter().next()) {
+            return id;
+        }
+        let id = hex_id(&*runtime.entropy, 16);
+        if let Err(error) = keys.add(GUEST_ID, &id).await {
+            tracing::debug!(%error, "storing the id of this guest failed; it gets another one at its next start");
+        }
+        id
     }
 
     /// Asks about the copies that are not cleared, and deletes the purged ones.
@@ -119,7 +142,8 @@ impl PurgeFollower {
             let age = clock.monotonic().saturating_sub(began);
             CompleteRound { version, age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) }
         });
-        let id = self.registry.stored().view()?.member()?.map(|member| member.node.to_string());
+        let key = self.registry.stored().view()?.member()?.map(|member| member.node.to_string());
+        let id = self.guest_id.clone().or(key);
         Ok(CacheReport { id, name: self.host_name.clone(), round })
     }
 

@@ -52,17 +52,18 @@ impl Handler {
             ApiError::bad(ErrorCode::Unsupported, format!("the query is invalid: {error}"))
         })?;
         let address = match connection.peer {
-            Peer::Guest(guest) => {
-                // A guest must not confirm a purge for another one.
-                report.id = Some(guest.node.to_string());
-                guest.address
-            }
+            Peer::Guest(guest) => guest.address,
             Peer::Tcp(address) => Some(address.ip()),
             Peer::Unix | Peer::Member(_) => None,
         };
         let kind = if is_guest { "guest" } else { "agent" };
         let place = address.map(|address| format!(" at {}", address.to_canonical())).unwrap_or_default();
         report.name = format!("the {kind} {}{place}", report.name);
+        if is_guest {
+            // Build machines are clones of one disk, and so report the same id.
+            let machine = format!("{} {}", report.id.unwrap_or_default(), report.name);
+            report.id = Some(Digest::sha256(machine.as_bytes()).hex().to_owned());
+        }
         self.registry.bin().note_cache(report);
         // The time of a comparison of digests says nothing about the receipt.
         let hash = |receipt: &str| Digest::sha256(receipt.as_bytes());
