@@ -109,7 +109,11 @@ impl<P: Copy + Ord> Exchange<P> {
         for (place, node, neighbour) in self.placed() {
             survey.has_laggard |= neighbour.lags;
             survey.last_number = survey.last_number.max(place.number);
-            survey.best_speed = survey.best_speed.max(place.speed);
+            // The speed of an origin is that of its download, which it may count in bursts. If the node behind it
+            // compared itself with that, it would move to the end, and so would each next one.
+            if !place.is_from_queue() || !self.origins.contains(&node) {
+                survey.best_speed = survey.best_speed.max(place.speed);
+            }
             let is_later = self.role.place().is_none_or(|own_place| place > own_place && may_move(own_place));
             if is_later && !neighbour.lags && !self.origins.contains(&node) {
                 let held = self.have.length() - neighbour.status.lacks.count();
