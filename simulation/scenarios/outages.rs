@@ -152,7 +152,8 @@ fn an_outage_undoes_no_revocation_that_only_the_servers_have_seen() {
             site.get(&root, &private).await.expect(200);
             assert_eq!(site.get(&root, &format!("/v2/{APP}/tags/list")).await.json()["tags"], json!(["v1"]));
             for path in site.paths(APP, "v2", DELETED)[..3].iter().chain(&site.paths(SIGNED, "v1", IMAGE)) {
-                site.get(&root, path).await.expect(503);
+                let refusal = site.get(&root, path).await.expect(503);
+                assert!(String::from_utf8_lossy(&refusal.body).contains("trust policy"), "{path}");
             }
             let wrong = Caller::Client(Some(basic("root", "wrong")));
             site.get(&wrong, "/v2/token").await.expect(503);

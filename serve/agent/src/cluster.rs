@@ -88,7 +88,7 @@ impl Agent {
         Ok(response)
     }
 
-    /// What a client gets while no server answers, or its challenge; `None` if the cache cannot know.
+    /// What a client gets while no server answers, or its challenge or refusal; `None` if the cache cannot know.
     async fn decide_offline(
         &self,
         call: &Call<'_>,
@@ -100,7 +100,17 @@ impl Agent {
             Fallback::Serve(cached) => Some(Ok(cached)),
             // containerd sends its credentials only after a challenge.
             Fallback::NeedsLogin => self.challenge(call, endpoint, &client).map(Err),
-            Fallback::None => None,
+            Fallback::None => {
+                // Only a client that may pull learns what became of an image.
+                let consent = self.memory.consent(copy, client.login()?)?;
+                let digest = copies::digest(call, endpoint, copy)?;
+                if consent.is_refused || !self.public.is_refused(call.registry, copy, &digest) {
+                    return None;
+                }
+                let why = "no server answers, and at the last contact this image was deleted, or refused by the \
+                           trust policy";
+                Some(Err(Error::Unavailable(why.to_owned()).into()))
+            }
         }
     }
 

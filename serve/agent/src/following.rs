@@ -23,6 +23,9 @@ use crate::{Agent, copies, forward};
 /// The time between two rounds. A revocation takes effect within a minute even if one of them fails.
 const ASK_EVERY: Duration = Duration::from_secs(20);
 
+/// The time until the next round after no server has answered.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
 /// How soon a new login or manifest begins a round.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -75,8 +78,9 @@ impl Agent {
                 worker.record(&listed);
                 if clock.monotonic() >= due || (was_answered && follower.has_news()) {
                     // Servers of 0.4.0 give no answer, and an outage is listed as a problem already.
-                    was_answered = Box::pin(follower.ask()).await.is_some();
-                    due = clock.monotonic() + if was_answered { ASK_EVERY } else { ASK_EVERY / 4 };
+                    let asked = Box::pin(follower.ask()).await;
+                    was_answered = asked.is_ok();
+                    due = clock.monotonic() + asked.err().unwrap_or(ASK_EVERY);
                 }
             }
         })
@@ -125,8 +129,8 @@ impl Follower {
         all.into_iter().take(CONSENT_MANIFESTS_MAX).map(|(entry, _)| entry.clone()).collect()
     }
 
-    /// One round; `None` without an answer.
-    async fn ask(&mut self) -> Option<()> {
+    /// One round. The error is the time until the next one.
+    async fn ask(&mut self) -> Result<(), Duration> {
         let (agent, memory) = (&*self.agent, &self.agent.memory);
         let (logins, vouchers): (Vec<String>, Vec<String>) = memory.vouchers().into_iter().unzip();
         let due = self.due_manifests();
@@ -140,7 +144,8 @@ impl Follower {
         for page in pages {
             let mut query = ConsentQuery { vouchers: vouchers.clone(), repositories: Vec::new() };
             for (copy, _) in page {
-                let name = RepositoryName::parse(copy.as_str().strip_prefix(copies::CLUSTER_PREFIX)?).ok()?;
+                let name = copy.as_str().strip_prefix(copies::CLUSTER_PREFIX).unwrap_or_default();
+                let name = RepositoryName::parse(name).map_err(|_| ASK_EVERY)?;
                 let manifests = due.iter().filter(|(of, _)| of == copy).map(|(_, digest)| digest.clone());
                 query.repositories.push((name, manifests.collect()));
             }
@@ -176,7 +181,7 @@ impl Follower {
         let now = agent.runtime.clock.monotonic();
         self.checked.extend(due.into_iter().map(|entry| (entry, Some(now))));
         self.logins = logins.into_iter().collect();
-        Some(())
+        Ok(())
     }
 
     fn note_content(&self, copy: &RepositoryName, verdict: &RepositoryVerdict, at_ms: u64) {
@@ -228,17 +233,18 @@ impl Follower {
         }
     }
 
-    async fn send(&self, query: &ConsentQuery) -> Option<ConsentAnswer> {
-        let mut request = Request::new(Bytes::from(serde_json::to_vec(query).ok()?));
+    async fn send(&self, query: &ConsentQuery) -> Result<ConsentAnswer, Duration> {
+        let mut request = Request::new(Bytes::from(serde_json::to_vec(query).map_err(|_| ASK_EVERY)?));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(CONSENTS_PATH);
         request.headers_mut().extend(self.login.clone().map(|login| (header::AUTHORIZATION, login)));
-        let (head, chunks) = self.agent.registries.send_briefly(request, true).await.ok()?.into_parts();
-        let body = forward::collect(chunks).await.ok()?;
+        let (head, chunks) =
+            self.agent.registries.send_briefly(request, true).await.map_err(|_| RETRY_AFTER)?.into_parts();
+        let body = forward::collect(chunks).await.map_err(|_| RETRY_AFTER)?;
         if head.status != StatusCode::OK {
             tracing::debug!(status = %head.status, "the servers do not say who may pull; only pulls renew permissions");
-            return None;
+            return Err(if head.status.is_server_error() { RETRY_AFTER } else { ASK_EVERY });
         }
-        serde_json::from_slice(&body).ok()
+        serde_json::from_slice(&body).map_err(|_| ASK_EVERY)
     }
 }
