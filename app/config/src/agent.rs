@@ -23,6 +23,15 @@ const PREFIX: &str = "dla1-";
 /// The prefix of the tokens of users and robots.
 const USER_TOKEN_PREFIX: &str = "dockless_";
 
+/// Refuses a password, which a cache must not store.
+fn check_pull_token(text: &str) -> Result<(), String> {
+    let token = text.trim();
+    if token.starts_with(USER_TOKEN_PREFIX) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Ok(());
+    }
+    Err("`agent.pull_token` is no token of a user or robot: `dockless token add` prints one".to_owned())
+}
+
 /// Parses a pattern of `agent.keep`. Without a tag it matches all.
 ///
 /// # Errors
@@ -64,6 +73,8 @@ pub struct Agent {
     pub keep: Vec<String>,
     /// The token of a user or robot with which a guest fetches the private images of `agent.keep`. Also `--pull-token`.
     pub pull_token: Option<Secret>,
+    /// A file with the value of `agent.pull_token`. It is read at the start.
+    pub pull_token_file: Option<PathBuf>,
     /// Set for an agent that configures containerd.
     #[serde(skip)]
     pub containerd_hosts: Option<HostsDirectory>,
@@ -164,8 +175,17 @@ impl Agent {
     }
 
     /// The `Authorization` with which a guest fetches the images of `agent.keep`.
-    pub fn pull_authorization(&self) -> Option<String> {
-        self.pull_token.as_ref().map(|token| format!("Bearer {}", token.reveal().trim()))
+    ///
+    /// # Errors
+    /// The file cannot be read, or has no token. The error does not quote it.
+    pub fn pull_authorization(&self, disk: &dyn Disk) -> Result<Option<String>, ConfigError> {
+        let token = match (&self.pull_token, &self.pull_token_file) {
+            (Some(token), _) => token.reveal().to_owned(),
+            (None, Some(path)) => read_text(disk, path)?,
+            (None, None) => return Ok(None),
+        };
+        check_pull_token(&token).map_err(ConfigError::Contradiction)?;
+        Ok(Some(format!("Bearer {}", token.trim())))
     }
 
     /// Validates `agent.keep` and `agent.pull_token`.
@@ -181,16 +201,15 @@ impl Agent {
         for pattern in &self.keep {
             kept_pattern(pattern).map_err(|error| format!("`agent.keep`: {error}"))?;
         }
-        let Some(token) = &self.pull_token else { return Ok(()) };
-        if !self.is_guest() {
-            return Err("an agent may pull every image: remove `agent.pull_token`".to_owned());
+        if self.pull_token.is_some() && self.pull_token_file.is_some() {
+            return Err(
+                "`agent.pull_token` and `agent.pull_token_file` are both set; one is enough".to_owned()
+            );
         }
-        let token = token.reveal().trim();
-        if !token.starts_with(USER_TOKEN_PREFIX) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err("`agent.pull_token` is no token of a user or robot: `dockless token add` prints one"
-                .to_owned());
+        if !self.is_guest() && (self.pull_token.is_some() || self.pull_token_file.is_some()) {
+            return Err("an agent may pull every image: remove `agent.pull_token` or its file".to_owned());
         }
-        Ok(())
+        self.pull_token.as_ref().map_or(Ok(()), |token| check_pull_token(token.reveal()))
     }
 
     /// The file with the token of this agent or guest, if it has one.

@@ -69,7 +69,7 @@ impl Reporting {
     ) -> Result<Arc<Self>, Failure> {
         let (runtime, settings) = (&context.runtime, &context.settings.agent);
         let mut login = agent_login;
-        if let Some(text) = settings.pull_authorization() {
+        if let Some(text) = settings.pull_authorization(&*runtime.disk)? {
             let mut value = HeaderValue::from_str(&text).map_err(failed("cannot use `agent.pull_token`"))?;
             value.set_sensitive(true);
             login = Some(value);
