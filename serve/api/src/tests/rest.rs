@@ -356,7 +356,7 @@ fn every_described_operation_answers_as_described() {
             // These nodes are not in a swarm and do not use TLS.
             if matches!(
                 path.as_str(),
-                "/swarm" | "/swarm/transfers" | "/swarm/safety" | "/cluster" | "/trust"
+                "/swarm" | "/swarm/transfers" | "/swarm/safety" | "/cluster" | "/caches" | "/trust"
             ) {
                 answer.expect_error(404, "UNSUPPORTED");
                 continue;
