@@ -30,8 +30,10 @@ pub(crate) struct History {
     disturbed_at: usize,
     /// Whether a clock has been wrong in this run, so that an earlier change may have the later timestamp.
     had_wrong_clock: bool,
-    /// Whether members may ignore changes as too new, or no longer count those that are away.
-    has_time_jumped: bool,
+    /// Whether members may ignore changes as too new.
+    is_clock_far_off: bool,
+    /// Whether members may have written off the holders that are away.
+    has_day_passed: bool,
     /// Whether images without a tag may have gone.
     pub(crate) has_collected: bool,
     /// Whether a member has run short of space, which can make it empty the bin.
@@ -94,7 +96,8 @@ impl History {
             step: 0,
             disturbed_at: 0,
             had_wrong_clock: false,
-            has_time_jumped: false,
+            is_clock_far_off: false,
+            has_day_passed: false,
             has_collected: false,
             had_full_disk: false,
             released: BTreeSet::new(),
@@ -114,7 +117,8 @@ impl History {
         let register = |agreed: Seen| Register { agreed, writes: Vec::new() };
         self.registers = state.iter().map(|(name, seen)| (*name, register(*seen))).collect();
         self.has_absentee = false;
-        self.has_time_jumped = false;
+        self.is_clock_far_off = false;
+        self.has_day_passed = false;
         let suspects = std::mem::take(&mut self.suspects);
         self.skipped.extend(suspects.into_iter().filter(|_| self.setup.kind == Kind::Cluster));
     }
@@ -141,16 +145,12 @@ impl History {
 
     pub(crate) fn on_wrong_clock(&mut self, ahead_seconds: i64) {
         self.had_wrong_clock = true;
-        self.has_time_jumped |= ahead_seconds.abs() > TOLERATED_SKEW_SECONDS;
+        self.is_clock_far_off |= ahead_seconds.abs() > TOLERATED_SKEW_SECONDS;
     }
 
     /// More than a day has passed.
     pub(crate) fn on_time_jump(&mut self) {
-        self.has_time_jumped = true;
-    }
-
-    pub(crate) fn has_time_jumped(&self) -> bool {
-        self.has_time_jumped
+        self.has_day_passed = true;
     }
 
     /// Whether the last push of a tag may be only on a broken member, which makes pulls fail or fall back.
@@ -510,8 +510,9 @@ impl History {
             }
             // The reader then reaches the writer, or must refuse.
             let is_after_faults = is_writer_healthy && write.step > self.disturbed_at;
-            let has_healthy_copy = has_second_copy && (is_writer_healthy || self.suspects.len() == 1);
-            !self.has_time_jumped && (is_after_faults || has_healthy_copy)
+            let is_writer_awaited = is_writer_healthy && !self.has_day_passed;
+            let has_healthy_copy = has_second_copy && (is_writer_awaited || self.suspects.len() == 1);
+            !self.is_clock_far_off && (is_after_faults || has_healthy_copy)
         };
         let current = self.since_last(name, |write| {
             write.is_acknowledged && (self.setup.kind == Kind::Cluster || is_known_in_swarm(write))

@@ -39,7 +39,7 @@ impl Run {
         let healthy = self.group.healthy();
         let storage = Vec::from_iter(self.group.numbers().filter(|one| !self.group.setup.is_cache(*one)));
         let broken = storage.iter().filter(|one| !healthy.contains(one)).count();
-        let may_be_majority = broken * 2 > storage.len() || self.history.has_time_jumped();
+        let may_be_majority = broken * 2 > storage.len();
         let is_cut_off = |number: &usize| {
             !healthy.contains(number)
                 && self.group.host(*number).is_up()

@@ -1,6 +1,6 @@
 //! Clients of S3 see no mark, so a member that may lack a change refuses them.
 
-use super::{Scene, play, play_with_seed, swarm};
+use super::{APP, PLATFORM, Scene, play, play_with_seed, swarm};
 use crate::objects::Objects;
 use crate::observation::Seen;
 use crate::plan::{Fault, Kind, Setup};
@@ -83,6 +83,25 @@ fn either_of_two_members_goes_on_after_the_other_has_stopped() {
 }
 
 #[test]
+fn the_founder_goes_on_after_a_member_that_has_just_joined_has_stopped() {
+    // Either of them has the lower id in some of these.
+    for seed in 1..7 {
+        play_with_seed(seed, swarm(1, 2), "", async |scene| {
+            scene.put_first_version().await;
+            // The replicas of the new member take their time.
+            scene.push(0, APP, "v1", PLATFORM).await;
+            scene.group.inflict(0, Fault::SlowLink);
+            scene.group.begin_join(1).await.unwrap();
+            scene.reports(0, "10.0.0.1").await;
+            assert_eq!(scene.admin(1, "GET", "swarm", serde_json::Value::Null).await["filling"], true);
+            scene.stop(1).await;
+            scene.wait(2).await;
+            scene.expect_object(0, Seen::Version(1)).await;
+        });
+    }
+}
+
+#[test]
 fn a_member_that_stops_in_a_partition_still_is_the_one_that_goes_on() {
     play(swarm(2, 2), "", async |scene| {
         scene.put_first_version().await;
@@ -111,16 +130,20 @@ fn a_member_of_a_cluster_refuses_objects_from_the_moment_that_it_is_cut_off() {
 }
 
 #[test]
-fn two_members_of_five_refuse_objects_wherever_the_replicas_are() {
+fn two_members_of_five_refuse_objects_also_after_days() {
     for side in [[0, 1], [1, 2], [3, 4]] {
         play(swarm(5, 3), "", async move |scene| {
             scene.put_first_version().await;
             scene.group.inflict(side[0], Fault::IsolateWith(side[1]));
-            scene.wait(60).await;
-            for member in side {
-                scene.expect_object(member, Seen::Unavailable).await;
-                scene.objects(member).write(KEY, Seen::Version(2)).await.expect(503);
+            for _ in 0..2 {
+                scene.wait(60).await;
+                for member in side {
+                    scene.expect_object(member, Seen::Unavailable).await;
+                    scene.objects(member).write(KEY, Seen::Version(2)).await.expect(503);
+                }
+                scene.group.calendar.jump_wall(3 * 86_400_000);
             }
+            assert!(scene.problems(side[0]).await.contains("dockless swarm forget"));
         });
     }
 }

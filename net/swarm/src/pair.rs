@@ -6,6 +6,9 @@
 //!
 //! Only the primary raises the count, and stores it before it tells its partner. So a lost message leaves the pair
 //! without a primary until the next heartbeat, but never with two.
+//!
+//! A new member does not go on alone before it has its replicas. Its partner cannot know that, so it takes part in
+//! handovers all the same.
 
 use std::sync::Arc;
 
@@ -39,7 +42,7 @@ impl Pair {
 
     /// The count for a heartbeat; 0 outside a pair.
     pub(crate) fn handovers(&self) -> u64 {
-        self.peers.only_partner().map_or(0, |partner| self.count_with(&partner.node))
+        self.peers.only_known_partner().map_or(0, |partner| self.count_with(&partner.node))
     }
 
     fn count_with(&self, partner: &NodeId) -> u64 {
@@ -63,7 +66,7 @@ impl Pair {
     }
 
     fn is_primary(&self) -> bool {
-        self.peers.only_partner().is_some_and(|partner| {
+        self.peers.only_known_partner().is_some_and(|partner| {
             let has_lower_id = self.peers.discovery.id() < partner.node;
             has_lower_id == self.count_with(&partner.node).is_multiple_of(2)
         })
@@ -71,8 +74,8 @@ impl Pair {
 
     /// Takes the count from the heartbeat of a member.
     pub(crate) fn on_handovers(&self, sender: &NodeId, count: u64) {
-        if count <= self.count_with(sender) || self.peers.only_partner().is_none_or(|one| one.node != *sender)
-        {
+        let is_partner = self.peers.only_known_partner().is_some_and(|partner| partner.node == *sender);
+        if !is_partner || count <= self.count_with(sender) {
             return;
         }
         let handovers = Handovers { partner: sender.to_string(), count };
@@ -87,7 +90,7 @@ impl Pair {
 
     /// Makes the partner the primary, which must have all changes of this node. Returns it, if it must be told.
     pub(crate) async fn resign(&self) -> Option<NodeId> {
-        let partner = self.peers.only_partner()?;
+        let partner = self.peers.only_known_partner()?;
         if !self.is_primary() || !self.peers.answers(&partner) {
             return None;
         }

@@ -90,7 +90,12 @@ impl Peers {
 
     /// The other storage member, if the swarm has exactly two storage members and both keep all repositories.
     pub fn only_partner(&self) -> Option<Member> {
-        if self.is_cache() || self.sharing.settings.copies == 1 || self.join.record().is_filling {
+        if self.join.record().is_filling { None } else { self.only_known_partner() }
+    }
+
+    /// Like [`Peers::only_partner`], but also at a new member, which may have yet to meet the others.
+    pub fn only_known_partner(&self) -> Option<Member> {
+        if self.is_cache() || self.sharing.settings.copies == 1 {
             return None;
         }
         let mut others = self.discovery.select(|member| (!member.is_cache).then(|| member.clone()));
@@ -107,14 +112,34 @@ impl Peers {
         })
     }
 
+    /// The storage members that are away, and still count when a majority is needed. See [`written_off`].
+    pub fn absent_voters(&self) -> Vec<NodeId> {
+        let mut present = usize::from(!self.is_cache());
+        let mut absent = Vec::new();
+        let storage = self.discovery.select(|member| {
+            (!member.is_cache).then(|| (member.node, member.seen_ms, member.is_reachable()))
+        });
+        for (node, seen_ms, is_reachable) in storage {
+            if is_reachable {
+                present += 1;
+            } else {
+                absent.push((seen_ms, node));
+            }
+        }
+        absent.sort_unstable();
+        let seen_ms = Vec::from_iter(absent.iter().map(|(seen_ms, _)| *seen_ms));
+        let count = written_off(&seen_ms, present, self.runtime.clock.unix_ms());
+        absent.into_iter().skip(count).map(|(_, node)| node).collect()
+    }
+
     /// Whether this node reaches more than half of the storage members, or all of them. Connected members that are
-    /// `silent` count as missing. Members that have been lost for `DOUBTED_FOR_MS` do not count at all.
+    /// `silent` count as missing.
     pub fn reaches_majority(&self, silent: &BTreeSet<NodeId>) -> bool {
         let connected = self.discovery.select(|member| {
             (member.is_reachable() && !member.is_cache).then(|| silent.contains(&member.node))
         });
         let unanswered = connected.iter().filter(|is_silent| **is_silent).count();
-        let missing = self.lost_members().len() + unanswered;
+        let missing = self.absent_voters().len() + unanswered;
         let reached = connected.len() - unanswered + usize::from(!self.is_cache());
         missing == 0 || reached > missing
     }
@@ -168,5 +193,41 @@ impl Peers {
             let connected_ms = member.session_ms.min(member.seen_ms);
             departed.get(&member.node.to_string()).is_some_and(|left_ms| connected_ms <= *left_ms)
         });
+    }
+}
+
+/// How many of the absent storage members no longer count. `seen_ms` says when each was last seen, the earliest first.
+///
+/// A member stops counting after [`DOUBTED_FOR_MS`], so that failed machines do not add up to a majority over the years.
+/// But only a majority may write a member off: for a minority, the absent members may be the ones that go on.
+fn written_off(seen_ms: &[u64], present: usize, now_ms: u64) -> usize {
+    for (count, lost_ms) in seen_ms.iter().enumerate() {
+        let due_ms = lost_ms + DOUBTED_FOR_MS;
+        let lost_by_then = seen_ms.partition_point(|seen_ms| *seen_ms <= due_ms);
+        let present_then = present + seen_ms.len() - lost_by_then;
+        if now_ms < due_ms || present_then <= lost_by_then - count {
+            return count;
+        }
+    }
+    seen_ms.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_writes_absent_members_off() {
+        const DAY: u64 = DOUBTED_FOR_MS;
+        for (situation, seen_ms, present, now_ms, count) in [
+            ("two of five, within a day", &[0, 0][..], 3, DAY - 1, 0),
+            ("two of five", &[0, 0], 3, DAY, 2),
+            ("three of five", &[0, 0, 9], 2, 100 * DAY, 0),
+            ("half", &[0, 0], 2, 100 * DAY, 0),
+            ("three of five, one after another", &[0, 2 * DAY, 4 * DAY], 2, 100 * DAY, 3),
+            ("one, and later half of the rest", &[0, 2 * DAY, 2 * DAY], 2, 100 * DAY, 1),
+        ] {
+            assert_eq!(written_off(seen_ms, present, now_ms), count, "{situation}");
+        }
     }
 }

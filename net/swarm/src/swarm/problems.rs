@@ -109,16 +109,14 @@ impl Swarm {
         problems.extend(
             shortage.map(|(count, first)| UNDER_REPLICATED.with(format_args!("{count}, such as {first}"))),
         );
-        let mut lost = peers.lost_members();
+        let mut lost = peers.absent_voters();
         for node in peers.statuses.silent() {
             if peers.member(&node).connected {
-                // The second value, the time when the member was last seen, is not used here.
-                lost.push((node, 0));
+                lost.push(node);
             }
         }
         if !lost.is_empty() {
-            let names: Vec<_> =
-                lost.iter().take(NAMED_MAX).map(|(node, _)| label(&peers.member(node))).collect();
+            let names: Vec<_> = lost.iter().take(NAMED_MAX).map(|node| label(&peers.member(node))).collect();
             let more = if lost.len() > NAMED_MAX { " and more" } else { "" };
             problems.push(LOST.with(format_args!("{}{more}", names.join(", "))));
         }
