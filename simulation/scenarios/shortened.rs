@@ -2,6 +2,7 @@
 
 use super::swarm;
 use crate::change::{Change, Right, Upload};
+use crate::objects::ObjectRequest;
 use crate::plan::{APP, Action, Fault, FrontKind, Kind, Line, Logins, Plan, Setup, Slip, Step};
 use crate::run::{carry_out, simulate};
 use crate::seeds::log_to_test;
@@ -502,4 +503,32 @@ fn a_cancelled_upload_leaves_a_deleted_image_in_a_swarm_as_on_a_single_node() {
         ..swarm(5, 2)
     };
     replay(1_101_732, setup, steps);
+}
+
+#[test]
+fn a_new_holder_does_not_wait_for_a_layer_that_the_others_have_collected() {
+    let repository = "other/db";
+    let steps = vec![
+        Step(2, Action::Leave),
+        Step(3, Action::Fault(Fault::Pause)),
+        Step(2, Action::Change(Change::DeleteManifest { repository: APP, image: 2, by_rest: false })),
+        Step(3, Action::List(repository)),
+        Step(3, Action::List(repository)),
+        Step(1, Action::Object(ObjectRequest::Put("b"))),
+        Step(1, Action::Change(Change::Push { repository, tag: "v1", image: 0, upload: Upload::Whole })),
+        Step(1, Action::Change(Change::DeleteTag { repository, tag: "v1", by_rest: false })),
+        Step(3, Action::Fault(Fault::Pause)),
+        Step(2, Action::Join),
+        Step(0, Action::Weeks),
+        Step(0, Action::Collect),
+        Step(0, Action::Leave),
+    ];
+    let setup = Setup {
+        has_cache: true,
+        has_retention_at_cache: true,
+        has_retention: true,
+        has_policy: true,
+        ..swarm(5, 2)
+    };
+    replay(1_132_341, setup, steps);
 }

@@ -59,6 +59,7 @@ impl Replication {
         // session. With index 0, `covers` checks only the session.
         let earlier = earlier.filter(|confirmation| {
             confirmation.covers(member, 0)
+                && !confirmation.is_doubted
                 && confirmation.parts().contains(parts.unwrap_or(Parts::ALL))
                 && now < confirmation.full_at + CONFIRMED_EVERY
         });
@@ -79,6 +80,7 @@ impl Replication {
             parts,
             incomplete: BTreeSet::new(),
             lacking_here: BTreeSet::new(),
+            is_doubted: false,
         };
 
         // With an earlier confirmation, collect only the changes since then, if the ledger can list them.

@@ -104,7 +104,11 @@ impl Replication {
     async fn fetch_layers(&self, repository: &RepositoryName, layers: &BTreeSet<Digest>) -> bool {
         for layer in layers {
             match self.fetch_layer(repository, layer).await {
-                Ok(()) | Err(Error::BlobUnknown) => {}
+                Ok(()) => {}
+                Err(Error::BlobUnknown) => {
+                    self.state.tracker.lock().note_unknown_layer(repository, layer);
+                    self.state.progress.send_replace(());
+                }
                 Err(error) => {
                     tracing::debug!(%layer, %error, "fetching a layer of a replica failed; retrying with back-off");
                     return false;

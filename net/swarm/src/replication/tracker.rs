@@ -120,6 +120,8 @@ pub(super) struct Confirmation {
     pub(super) incomplete: BTreeSet<Digest>,
     /// Some of the blobs that the member had and this node lacked at the time of the confirmation.
     pub(super) lacking_here: BTreeSet<Digest>,
+    /// Whether the member has since denied having one of these, so that it must confirm everything again.
+    pub(super) is_doubted: bool,
 }
 
 impl Confirmation {
@@ -135,7 +137,7 @@ impl Confirmation {
 
     /// When it must be renewed although nothing has changed.
     pub(super) fn due(&self) -> Duration {
-        if self.incomplete.is_empty() {
+        if self.incomplete.is_empty() && !self.is_doubted {
             self.full_at + CONFIRMED_EVERY
         } else {
             self.renewed_at + RETRY_MAX / 4
@@ -162,6 +164,16 @@ impl Tracker {
         tracked.is_settled = false;
         tracked.is_handed_over = false;
         tracked.is_exempt = false;
+    }
+
+    /// Records that no member has a layer that this node lacks. Members do not announce what they garbage-collect.
+    pub(super) fn note_unknown_layer(&mut self, repository: &RepositoryName, layer: &Digest) {
+        let Some(tracked) = self.repositories.get_mut(repository) else { return };
+        for confirmation in tracked.replicas.values_mut().filter_map(|replica| replica.confirmation.as_mut())
+        {
+            confirmation.is_doubted |= confirmation.lacking_here.contains(layer);
+        }
+        self.schedule(repository, Duration::ZERO);
     }
 
     /// Records that timestamps in a repository were replaced, and schedules a check at once.
