@@ -42,7 +42,7 @@ const RESPONSE_MAX: Duration = Duration::from_secs(90);
 const STOP_MAX: Duration = Duration::from_secs(180);
 
 /// The status that stands for a lost or incomplete response.
-const NO_RESPONSE: u16 = 599;
+pub(crate) const NO_RESPONSE: u16 = 599;
 
 /// Who sends a request.
 #[derive(Clone, Debug)]

@@ -26,7 +26,7 @@ use crate::comparison::SingleNode;
 use crate::front::Front;
 use crate::group::Group;
 use crate::history::History;
-use crate::host::{Host, shown};
+use crate::host::{Host, NO_RESPONSE, shown};
 use crate::observation::{Name, Observer, Scope, State, difference};
 use crate::plan::{Action, Fault, FrontKind, Kind, Logins, Plan, Step};
 use crate::reached::Rare;
@@ -82,6 +82,8 @@ pub(crate) struct Run {
     recovered_at: Duration,
     /// The members that have restarted or got a new secret since then, and may not be connected yet.
     reconnecting: BTreeSet<usize>,
+    /// Whether the node in front may still be trying a push that its client has given up.
+    is_front_pushing: bool,
 }
 
 impl Run {
@@ -110,6 +112,7 @@ impl Run {
             turn: 0,
             recovered_at: Duration::ZERO,
             reconnecting: BTreeSet::new(),
+            is_front_pushing: false,
         };
         if setup.logins == Logins::Always {
             run.require_logins(0).await?;
@@ -293,6 +296,7 @@ impl Run {
             }
             Action::PushAtFront(push) if front.is_proxy() => {
                 let response = self.users.change(&front.host, push).await;
+                self.is_front_pushing |= response.status == NO_RESPONSE;
                 self.record(None, push, &response).await
             }
             Action::FaultAtFront(fault) if self.single.is_none() => {
@@ -523,6 +527,9 @@ impl Run {
         self.group.heal().await?;
         self.recovered_at = self.group.world.clock.monotonic();
         self.reconnecting.clear();
+        if std::mem::take(&mut self.is_front_pushing) {
+            self.group.world.clock.sleep(Duration::from_secs(5)).await;
+        }
         let census = Census::take(&self.group, &self.users.images, &self.scope);
         let expected = match &self.single {
             Some(single) => Some(single.observer().state(&self.scope, true).await?),
