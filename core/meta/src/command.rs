@@ -15,6 +15,7 @@ use dockless_oci::name::{RepositoryName, Tag};
 
 use crate::account::AccountChange;
 use crate::change::{Member, NameChange, Restamp};
+use crate::row_kind::RowKind;
 use crate::shared_blob::SharedChange;
 
 /// The maximum number of tags in one [`PutManifest`]; build tools push about ten at once.
@@ -150,11 +151,16 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether the command only removes things, and so can help when the disk is full.
+    /// Whether the command only removes things or records a purge, and so can help when the disk is full.
     #[must_use]
     pub fn is_removal(&self) -> bool {
         if let Self::MergeChanges { changes } = self {
             return changes.iter().all(|change| change.target.is_none());
+        }
+        if let Self::ChangeAccounts { changes } = self {
+            // In a swarm, a shared row comes with its merge record.
+            let prefixes = [RowKind::Purge.prefix(), RowKind::PURGED_PREFIX];
+            return changes.iter().any(|change| prefixes.iter().any(|prefix| change.key.starts_with(prefix)));
         }
         matches!(
             self,

@@ -108,6 +108,8 @@ kinds! {
     Hold = "hold/", Ledger;
     /// A part of the record of an unfinished purge, by repository, image and id.
     Purge = "purge/", Ledger;
+    /// The last contact of an agent or guest that a purge must wait for, by its id.
+    KnownCache = "known-cache/", Ledger;
     /// A `registry::TagConflict`: another member's attempt to move or delete an immutable tag.
     TagConflict = "immutable/conflict/", Ledger;
     /// A `registry::Vote` of this node for a new immutable tag, by repository and tag.
@@ -142,6 +144,9 @@ impl RowKind {
     /// The kinds of rows that authentication and authorization read.
     pub const ACCOUNTS: [Self; 6] =
         [Self::User, Self::Organisation, Self::Token, Self::Public, Self::Withheld, Self::FormerAccount];
+
+    /// What the keys of those rows of [`RowKind::Job`] begin with that list purged content.
+    pub const PURGED_PREFIX: &'static str = "job/purged/";
 
     /// The kind of a row; `None` if a later release wrote it.
     #[must_use]

@@ -6,6 +6,7 @@
 //! have the same bin entries, but each member has its own files.
 
 mod batches;
+mod cache_rows;
 mod entries;
 mod members;
 mod missed_purges;

@@ -8,7 +8,6 @@ use dockless_config::units::Period;
 use dockless_oci::RepositoryName;
 use dockless_oci::target::Target;
 use dockless_rest::bin::{self, BinPage, DeletedImage, Purged, Restored, SharedContent};
-use dockless_rest::caches::Cache;
 use dockless_rest::operations as op;
 use dockless_runtime::Runtime;
 
@@ -18,9 +17,6 @@ use crate::admin_client::AdminClient;
 use crate::admin_client::pages::Pages;
 use crate::terminal;
 use crate::terminal::output::{self, JsonList, Table};
-
-/// A site that is in contact reports at least once a minute.
-const SITE_SILENT_MINUTES: u64 = 2;
 
 /// `dockless bin`.
 #[derive(Args)]
@@ -288,15 +284,10 @@ impl Purge {
             return Err(Failure::failed("the purge was not stopped: the node goes on with it")
                 .hint("the same command waits for its end"));
         };
-        let mut purged: Purged = purged.map_err(|failure| match failure.exit {
+        let purged: Purged = purged.map_err(|failure| match failure.exit {
             Exit::NotFound => failure.hint("only deleted images are purged: run `dockless rm` first"),
             _ => failure,
         })?;
-        // After a restart, the members know only those silent caches that have a subscription.
-        if purged.pending_caches.is_empty() && purged.absent_caches.is_empty() {
-            let caches = client.ask_optional(op::ListCaches::at()).await?.unwrap_or_default().caches;
-            purged.absent_caches = silent_sites(&caches, Runtime::real().clock.unix_ms());
-        }
         let verdict = self.verdict(&purged);
         if self.node.json {
             output::json(&purged)?;
@@ -381,17 +372,6 @@ impl Purge {
     }
 }
 
-fn silent_sites(caches: &[Cache], now_ms: u64) -> Vec<String> {
-    let mut silent = Vec::new();
-    for site in caches.iter().filter(|cache| cache.subscription.is_some()) {
-        let minutes = now_ms.saturating_sub(site.contact_ms.unwrap_or(0)) / 60_000;
-        if minutes >= SITE_SILENT_MINUTES {
-            silent.push(format!("the site {}: silent for {minutes} minutes", site.name));
-        }
-    }
-    silent
-}
-
 fn holders(content: &SharedContent) -> String {
     let described = |name: &String| {
         if name.contains(':') { name.clone() } else { format!("an untagged or deleted image of {name}") }
@@ -419,24 +399,4 @@ fn explain_kept(repository: &RepositoryName, purged: &Purged) {
         output::note(&format!("{digest} stays, because {why}"));
     }
     note_omitted(purged.omitted.kept, "manifests and layers that stay");
-}
-
-#[cfg(test)]
-mod tests {
-    use dockless_rest::caches::Subscription;
-
-    use super::*;
-
-    #[test]
-    fn a_silent_site_counts_as_absent() {
-        let site = |name: &str, contact_ms| Cache {
-            id: String::new(),
-            name: name.to_owned(),
-            is_guest: true,
-            contact_ms: Some(contact_ms),
-            subscription: Some(Subscription::default()),
-        };
-        let caches = [site("online", 3_590_000), site("offline", 0)];
-        assert_eq!(silent_sites(&caches, 3_600_000), ["the site offline: silent for 60 minutes"]);
-    }
 }

@@ -17,7 +17,7 @@ use dockless_runtime::BoxFuture;
 use parking_lot::Mutex;
 
 use super::purge_notices::Notices;
-use super::purge_record::{Header, Item, PurgeRecord, State, Target, UnsavedRecord};
+use super::purge_record::{Header, Item, PurgeRecord, State, Target};
 use super::purge_reports::{KnownCaches, UnconfirmedCaches};
 use super::{Bin, DeletedImage, unknown};
 use crate::delete::tombstone;
@@ -32,12 +32,11 @@ const TOMBSTONES_AT_ONCE: usize = 64;
 /// The number of manifests of a named image whose layers are recorded.
 const PLATFORMS_MAX: usize = 64;
 
-const UNPLANNED: &str = "an earlier run could not record what the images consist of, as on a full disk, so nothing \
-                         confirms that their layers are gone: `dockless gc --now` at each member removes them, but \
-                         agents and guests keep their copies";
+const UNPLANNED: &str = "the bin was emptied while this purge was interrupted, so nothing confirms that the layers are \
+                         gone: `dockless gc --now` at each member removes them, but agents and guests keep their copies";
 
-const UNLISTED: &str = "the images are removed, but the full disk takes no list of them, so caches keep them and a \
-                        restore may bring them back: free space and purge again, without restarting the node";
+const NO_ROOM: &str =
+    "the disk is too full to record this purge: free space and run it again, or purge single images";
 
 /// The result of a purge.
 #[derive(Clone, Debug)]
@@ -93,8 +92,6 @@ pub(crate) struct Purges {
     /// One runs at a time, so that none reports what another one is just removing.
     turn: tokio::sync::Mutex<()>,
     attempts: Mutex<HashMap<Target, Attempts>>,
-    /// The purges that have removed their content, but could not store their record.
-    unsaved: Mutex<BTreeMap<String, UnsavedRecord>>,
     pub(super) notices: Notices,
     pub(super) caches: KnownCaches,
     /// The version of the list of purges and the revision of the bin at the last look for missed purges.
@@ -107,7 +104,6 @@ impl Purges {
             tasks: Tasks::new("purge"),
             turn: tokio::sync::Mutex::default(),
             attempts: Mutex::default(),
-            unsaved: Mutex::default(),
             notices: Notices::new(),
             caches: KnownCaches::new(now),
             checked_for_missed: Mutex::default(),
@@ -151,7 +147,7 @@ impl Bin {
                 purged.caches = Box::pin(self.wait_for_caches(repository)).await?;
             }
             // If nobody waits for the result, the record stays, so that a repeated request confirms it.
-            if matches!(purged.state(0), State::Done { .. }) && purged.caches.pending.is_empty() {
+            if matches!(purged.state(0), State::Done { .. }) && purged.caches.is_empty() {
                 self.forget_purge(&target, |state| matches!(state, State::Done { .. })).await?;
             }
             Ok(purged)
@@ -183,11 +179,7 @@ impl Bin {
     /// Continues the purges that some member has not confirmed, and forgets those that ended a grace period ago.
     pub(crate) async fn resume_purges(&self, workers: &Workers) -> Result<(), Error> {
         let clock = &self.local.runtime.clock;
-        let mut headers = PurgeRecord::headers(&self.local)?;
-        for UnsavedRecord { header, .. } in self.purges.unsaved.lock().values() {
-            headers.retain(|stored| stored.target != header.target);
-            headers.push(header.clone());
-        }
+        let headers = PurgeRecord::headers(&self.local)?;
         self.purges.attempts.lock().retain(|target, _| headers.iter().any(|header| header.target == *target));
         let mut result = Ok(());
         for header in headers {
@@ -225,10 +217,6 @@ impl Bin {
         if record.header().is_some_and(|header| is_over(header.state)) {
             record.remove().await?;
         }
-        self.purges
-            .unsaved
-            .lock()
-            .retain(|_, kept| kept.header.target != *target || !is_over(kept.header.state));
         Ok(())
     }
 
@@ -249,19 +237,13 @@ impl Bin {
             cluster.catch_up().await?;
         }
         let mut record = PurgeRecord::load(&self.local, target)?;
-        let unsaved = self.purges.unsaved.lock().get(&target.to_string()).cloned();
-        if let Some(unsaved) = unsaved {
-            record.restore(unsaved).await?;
+        match Box::pin(self.run_steps(target, starter, &mut record)).await {
+            Err(Error::DiskFull) => Err(Error::Unavailable(NO_ROOM.to_owned())),
+            result => result,
         }
-        let result = Box::pin(self.run_steps(target, starter, &mut record)).await;
-        // Nothing else may lead to the digests any more.
-        let mut unsaved = self.purges.unsaved.lock();
-        unsaved.remove(&target.to_string());
-        unsaved.extend(record.to_unsaved().map(|kept| (target.to_string(), kept)));
-        result
     }
 
-    /// Whether an earlier run may have removed images without a record of their parts.
+    /// Whether images have left the bin before an earlier run had recorded their parts.
     async fn has_lost_parts(&self, target: &Target, record: &mut PurgeRecord<'_>) -> Result<bool, Error> {
         let listed = if record.is_planned() { Vec::new() } else { record.listed() };
         if listed.is_empty() {
@@ -375,10 +357,7 @@ impl Bin {
         let time_ms = requested_ms.min(now_ms).max(pushed_ms + 1);
         let mut unwanted = removed.clone();
         unwanted.extend(purged.exposed.keys().cloned());
-        match self.remember_purged(repository, unwanted, if is_swarm { time_ms } else { 0 }).await {
-            Err(Error::DiskFull) => return Err(Error::Unavailable(UNLISTED.to_owned())),
-            remembered => remembered?,
-        }
+        self.remember_purged(repository, unwanted, if is_swarm { time_ms } else { 0 }).await?;
         if purged.missing.is_empty() {
             self.write_tombstones(repository, &removed, time_ms).await.map_err(|error| {
                 Error::Unavailable(format!(

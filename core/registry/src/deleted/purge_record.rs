@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | `purge/header/TARGET` | a [`Header`] |
 //! | `purge/items/TARGET ID` | a list of [`Item`]s |
-//! | `purge/caches` | a marker of `purge_reports.rs` |
+//!
+//! On a full disk, these rows get the room that the ledger keeps for deletions.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,6 +13,7 @@ use std::fmt;
 use dockless_local::{Error, LocalStorage};
 use dockless_meta::{AccountChange, RowKind};
 use dockless_oci::{Digest, RepositoryName};
+use dockless_runtime::budget::Priority;
 use dockless_runtime::entropy::hex_id;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -76,7 +78,7 @@ pub(super) enum Item {
     Shared(Digest),
     /// The layers of a named image, or of one of its platforms.
     Layers(BTreeSet<Digest>),
-    /// The earlier items cover all content. Without this, a full disk may have taken only some.
+    /// The earlier items cover all content. Without this, the run was interrupted before it removed anything.
     Planned,
 }
 
@@ -86,16 +88,6 @@ pub(super) struct PurgeRecord<'a> {
     target: &'a Target,
     header: Option<Header>,
     items: BTreeSet<Item>,
-    /// Those of `items` that the full disk has not taken yet.
-    unwritten: Vec<Item>,
-    is_header_written: bool,
-}
-
-/// A record in memory, while the full disk may lack it.
-#[derive(Clone)]
-pub(super) struct UnsavedRecord {
-    pub(super) header: Header,
-    items: Vec<Item>,
 }
 
 impl<'a> PurgeRecord<'a> {
@@ -104,14 +96,7 @@ impl<'a> PurgeRecord<'a> {
     }
 
     pub(super) fn load(local: &'a LocalStorage, target: &'a Target) -> Result<Self, Error> {
-        let mut record = Self {
-            local,
-            target,
-            header: None,
-            items: BTreeSet::new(),
-            unwritten: Vec::new(),
-            is_header_written: true,
-        };
+        let mut record = Self { local, target, header: None, items: BTreeSet::new() };
         let view = local.view()?;
         record.header = view.row(&record.header_key())?.as_deref().map(decode).transpose()?;
         for text in view.rows_below(&record.items_prefix())?.values() {
@@ -123,20 +108,6 @@ impl<'a> PurgeRecord<'a> {
     pub(super) fn reload(&mut self) -> Result<(), Error> {
         *self = Self::load(self.local, self.target)?;
         Ok(())
-    }
-
-    /// `None` if the disk has all of it.
-    pub(super) fn to_unsaved(&self) -> Option<UnsavedRecord> {
-        if self.is_header_written && self.unwritten.is_empty() {
-            return None;
-        }
-        Some(UnsavedRecord { header: self.header.clone()?, items: self.items.iter().cloned().collect() })
-    }
-
-    pub(super) async fn restore(&mut self, unsaved: UnsavedRecord) -> Result<(), Error> {
-        self.header = Some(unsaved.header);
-        self.set_state(State::Unconfirmed).await?;
-        self.add(unsaved.items).await
     }
 
     pub(super) fn header(&self) -> Option<&Header> {
@@ -190,19 +161,20 @@ impl<'a> PurgeRecord<'a> {
         let Some(header) = &mut self.header else { return Ok(()) };
         header.state = state;
         let text = json!(header).to_string();
-        self.is_header_written = self.write(self.header_key(), Some(text)).await?;
-        Ok(())
+        self.write(self.header_key(), Some(text)).await
     }
 
     pub(super) async fn add(&mut self, mut items: Vec<Item>) -> Result<(), Error> {
         items.retain(|item| self.items.insert(item.clone()));
+        // A long record would use up the room for the deletions themselves.
+        if items.len() > ITEMS_PER_ROW && self.local.runtime.budget.try_allocate(Priority::Ledger, 0).is_err()
+        {
+            return Err(Error::DiskFull);
+        }
         // The order is kept, so that `Planned` is written after what it covers.
-        items.splice(..0, self.unwritten.drain(..));
         for page in items.chunks(ITEMS_PER_ROW) {
             let key = self.items_prefix() + &hex_id(&*self.local.runtime.entropy, 8);
-            if !self.unwritten.is_empty() || !self.write(key, Some(json!(page).to_string())).await? {
-                self.unwritten.extend_from_slice(page);
-            }
+            self.write(key, Some(json!(page).to_string())).await?;
         }
         Ok(())
     }
@@ -215,25 +187,16 @@ impl<'a> PurgeRecord<'a> {
         }
         self.header = None;
         self.items.clear();
-        self.unwritten.clear();
-        self.write(self.header_key(), None).await.map(drop)
+        self.write(self.header_key(), None).await
     }
 
-    /// Returns `false` if the disk is full.
-    async fn write(&self, key: String, after: Option<String>) -> Result<bool, Error> {
+    async fn write(&self, key: String, after: Option<String>) -> Result<(), Error> {
         let before = self.local.view()?.row(&key)?;
         if before == after {
-            return Ok(true);
+            return Ok(());
         }
         // If another member of the cluster has changed the row meanwhile, it runs the same purge, and its value stays.
-        match self.local.change_rows(vec![AccountChange { key, before, after }]).await {
-            // A purge is a way to free space, so it must work without its record.
-            Err(Error::DiskFull) => {
-                tracing::warn!(purge = %self.target, "the full disk takes no record of a purge; a crash would leave files to garbage collection");
-                Ok(false)
-            }
-            changed => changed.map(|_| true),
-        }
+        self.local.change_rows(vec![AccountChange { key, before, after }]).await.map(drop)
     }
 
     fn header_key(&self) -> String {

@@ -3,29 +3,31 @@
 //! A server cannot call a cache. So with each request for a [notice](super::PurgeNotice), a cache reports its last
 //! complete round, and the member keeps that report in memory. A cache has done its part if such a round began after
 //! the purge, under a list that has the purge. While a purge waits, the notices tell the caches to ask more often.
+//! After a restart, [`cache_rows`](super::cache_rows) says which caches have yet to report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dockless_contents::jobs::Question;
 use dockless_local::Error;
 use dockless_local::gc::millis;
-use dockless_meta::{AccountChange, RowKind};
 use dockless_oci::RepositoryName;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Bin;
+use super::cache_rows::{self, CACHES_MAX, Contact, KNOWN_FOR};
 
 /// A cache that is silent for longer is not waited for. It asks every 20 seconds.
 const IN_CONTACT_FOR: Duration = Duration::from_secs(25);
 
-/// A cache that is silent for longer may be gone for good, so it is named, but fails no purge.
+/// A cache that is silent for longer may be gone for good.
 const EXPECTED_FOR: Duration = Duration::from_secs(600);
 
-/// A cache that is silent for longer is not named.
-const KNOWN_FOR: Duration = Duration::from_secs(86_400);
+/// How long new caches are collected before their rows are written together.
+const STORED_AFTER: Duration = Duration::from_millis(200);
 
 /// How long a purge waits for the caches: for a round and its report, and below the timeout of common proxies.
 const REPORTED_WITHIN: Duration = Duration::from_secs(35);
@@ -35,8 +37,7 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// How long after a purge the caches ask more often, because a second purge often follows.
 const AWAITED_FOR: Duration = Duration::from_secs(15);
 
-/// The number of caches that a member knows, and the length of their ids and names.
-const CACHES_MAX: usize = 10_000;
+/// The length of the id and the name of a cache.
 const TEXT_CHARS_MAX: usize = 128;
 
 const REPORTS: Question<Awaited, Reports> = Question::new("bin/reports", Duration::from_secs(5));
@@ -68,6 +69,12 @@ pub struct UnconfirmedCaches {
     pub pending: Vec<String>,
     /// Those that may be gone for good.
     pub absent: Vec<String>,
+}
+
+impl UnconfirmedCaches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.absent.is_empty()
+    }
 }
 
 /// A purge that waits for the caches.
@@ -104,11 +111,18 @@ pub(super) struct KnownCaches {
     reports: Mutex<BTreeMap<String, Received>>,
     /// When the latest purge began to wait, and when a purge last asked.
     awaited: Mutex<Option<(Duration, Duration)>>,
+    /// Whether a task is about to write their rows.
+    is_storing: AtomicBool,
 }
 
 impl KnownCaches {
     pub(super) fn new(started: Duration) -> Self {
-        Self { started, reports: Mutex::default(), awaited: Mutex::default() }
+        Self {
+            started,
+            reports: Mutex::default(),
+            awaited: Mutex::default(),
+            is_storing: AtomicBool::new(false),
+        }
     }
 
     /// When the latest purge began to wait, if the caches should ask more often.
@@ -117,48 +131,57 @@ impl KnownCaches {
         (now < asked + AWAITED_FOR).then_some(since)
     }
 
-    fn insert(&self, mut report: CacheReport, now: Duration) {
+    /// Returns the id under which the report is kept, if the cache has one.
+    fn insert(&self, mut report: CacheReport, now: Duration) -> Option<String> {
         let shortened = |text: &str| String::from_iter(text.chars().take(TEXT_CHARS_MAX));
         report.name = shortened(&report.name);
+        report.id = report.id.as_deref().map(shortened);
         if let Some(round) = &mut report.round {
             round.version = shortened(&round.version);
         }
+        let id = report.id.clone();
         let without_id = format!("name {}", report.name);
-        let key = report.id.take().map_or_else(|| without_id.clone(), |id| shortened(&id));
         let mut reports = self.reports.lock();
         reports.remove(&without_id);
-        reports.insert(key, Received { report, at: now });
+        reports.insert(id.clone().unwrap_or(without_id), Received { report, at: now });
         if reports.len() > CACHES_MAX
             && let Some(oldest) = reports.iter().min_by_key(|(_, known)| known.at).map(|(id, _)| id.clone())
         {
             reports.remove(&oldest);
         }
+        id
     }
-}
 
-/// The key of a row that exists once a cache has reported, so that a member without caches waits for none after a start.
-fn marker_key() -> String {
-    format!("{}caches", RowKind::Purge.prefix())
+    /// The last contact of each cache that has an id.
+    fn contacts(&self, now: Duration, now_ms: u64) -> BTreeMap<String, Contact> {
+        let mut contacts = BTreeMap::new();
+        for Received { report, at } in self.reports.lock().values() {
+            let Some(id) = &report.id else { continue };
+            let at_ms = now_ms.saturating_sub(millis(now.saturating_sub(*at)));
+            contacts.insert(id.clone(), Contact { name: report.name.clone(), at_ms });
+        }
+        contacts
+    }
 }
 
 impl Bin {
     /// Keeps the report of an agent or guest.
     pub fn note_cache(&self, report: CacheReport) {
         let caches = &self.purges.caches;
-        let is_first = caches.reports.lock().is_empty();
-        caches.insert(report, self.local.runtime.clock.monotonic());
-        if is_first {
-            let local = self.local.clone();
-            self.local.runtime.spawn("note that there are caches", async move {
-                let key = marker_key();
-                if local.view().is_ok_and(|view| view.row(&key).is_ok_and(|row| row.is_none())) {
-                    let change = AccountChange { key, before: None, after: Some("{}".to_owned()) };
-                    if let Err(error) = local.change_rows(vec![change]).await {
-                        tracing::debug!(%error, "recording that this member has caches failed");
-                    }
-                }
-            });
+        let Some(id) = caches.insert(report, self.local.runtime.clock.monotonic()) else { return };
+        if cache_rows::is_current(&self.local, &id) || caches.is_storing.swap(true, Ordering::SeqCst) {
+            return;
         }
+        let bin = self.clone();
+        self.local.runtime.spawn("remember the caches", async move {
+            let clock = &bin.local.runtime.clock;
+            clock.sleep(STORED_AFTER).await;
+            bin.purges.caches.is_storing.store(false, Ordering::SeqCst);
+            let contacts = bin.purges.caches.contacts(clock.monotonic(), clock.unix_ms());
+            if let Err(error) = cache_rows::update(&bin.local, contacts).await {
+                tracing::debug!(%error, "remembering the caches failed; their next report tries again");
+            }
+        });
     }
 
     /// Waits until the caches that are in contact have deleted what was purged from a repository.
@@ -226,9 +249,16 @@ impl Bin {
         let began = now.saturating_sub(Duration::from_millis(*waited_ms));
         let since = known.awaited_since(now).map_or(began, |since| since.max(began));
         *known.awaited.lock() = Some((since, now));
-        let is_complete =
-            now >= known.started + IN_CONTACT_FOR || self.local.view()?.row(&marker_key())?.is_none();
+        let stored = cache_rows::read(&self.local)?;
+        let is_complete = now >= known.started + IN_CONTACT_FOR || stored.is_empty();
         let mut caches = BTreeMap::new();
+        let now_ms = self.local.runtime.clock.unix_ms();
+        for (id, Contact { name, at_ms }) in stored {
+            let silent_ms = now_ms.saturating_sub(at_ms);
+            if silent_ms < millis(KNOWN_FOR) {
+                caches.insert(id, Standing { name, silent_ms, is_done: false });
+            }
+        }
         if known.reports.lock().is_empty() {
             return Ok(Reports { caches, is_complete });
         }

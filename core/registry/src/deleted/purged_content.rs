@@ -45,8 +45,8 @@ pub(super) struct PurgeList {
 impl PurgeList {
     /// Returns `earlier` if no row was added since. This call blocks the thread.
     pub(super) fn read(view: &View, earlier: Option<Arc<Self>>) -> Result<Arc<Self>, Error> {
-        let prefix = prefix_of_all();
-        let rows = view.rows_below(&prefix)?;
+        let prefix = RowKind::PURGED_PREFIX;
+        let rows = view.rows_below(prefix)?;
         if rows.is_empty() {
             return Ok(Arc::default());
         }
@@ -68,12 +68,8 @@ impl PurgeList {
     }
 }
 
-fn prefix_of_all() -> String {
-    format!("{}purged/", RowKind::Job.prefix())
-}
-
 fn prefix(repository: &RepositoryName) -> String {
-    format!("{}{repository} ", prefix_of_all())
+    format!("{}{repository} ", RowKind::PURGED_PREFIX)
 }
 
 fn decode(text: &str) -> Result<Row, Error> {
@@ -170,7 +166,7 @@ impl Bin {
         after: Option<&str>,
     ) -> Result<(Vec<Digest>, Option<String>), Error> {
         let view = self.local.view()?;
-        let all = prefix_of_all();
+        let all = RowKind::PURGED_PREFIX;
         let after = after.map(|after| format!("{all}{after}"));
         let mut rows = Vec::new();
         for name in with_later_names(&view, repository)? {

@@ -11,6 +11,7 @@ use dockless_meta::{Member, NodeId};
 use dockless_oci::media_type::{OCI_INDEX, OCI_MANIFEST};
 use dockless_oci::{Digest, Reference, Tag};
 use dockless_runtime::Disk as _;
+use dockless_runtime::budget::Priority;
 use dockless_runtime::simulation::{Random, Simulation};
 use serde_json::json;
 
@@ -378,6 +379,7 @@ fn a_purge_waits_for_caches_in_contact_and_names_the_others() {
     assert!(caches.absent.len() == 1 && caches.absent[0].starts_with("gone"), "{caches:?}");
     report("cut-off", None);
     assert_eq!(purge_beside(&["quick", "cut-off"]).pending, [""; 0]);
+    assert_eq!(purge_beside(&["quick", "cut-off", "gone"]).absent, [""; 0]);
 }
 
 #[test]
@@ -398,20 +400,42 @@ fn a_tombstone_of_a_layer_counts_if_it_arrives_before_that_of_its_manifest() {
 }
 
 #[test]
-fn a_purge_that_a_full_disk_has_not_recorded_is_not_confirmed_after_a_restart() {
+fn a_purge_on_a_full_disk_is_recorded_for_the_caches() {
     let machine = Machine::durable(Simulation::new(1), Settings::default());
     machine.push_layers("app", Some("a"), &[b"secret"]);
     machine.push_layers("app", Some("b"), &[b"fine"]);
     machine.remove("a");
-    let reference = Reference::parse("a").unwrap();
-    let purge = |machine: &Machine| machine.run(machine.registry.bin().purge(&name("app"), Some(&reference)));
     let disk = machine.simulation.disk();
     disk.set_capacity(1 << 40);
     disk.set_capacity((1 << 40) - disk.free_bytes(Path::new("/")).unwrap() + 100_000);
     machine.simulation.run_for(Duration::from_secs(5));
-    purge(&machine).unwrap_err();
-    disk.set_capacity(1 << 40);
-    purge(&machine.power_cycle(2, Settings::default())).unwrap_err();
+    assert!(machine.registry.local.runtime.budget.try_allocate(Priority::Ledger, 0).is_err());
+    machine.run(machine.registry.bin().purge(&name("app"), Some(&Reference::Tag(tag("a"))))).unwrap();
+
+    let machine = machine.power_cycle(2, Settings::default());
+    let digests = vec![Digest::sha256(b"secret"), Digest::sha256(b"fine")];
+    let cached = [CachedContent { repository: Some(name("app")), receipt: None, digests }];
+    let notice = machine.run(machine.registry.bin().purge_notice(&cached, &|_| true)).unwrap();
+    assert_eq!(notice.purged, BTreeSet::from([(Some(name("app")), Digest::sha256(b"secret"))]));
+    assert!(!machine.keeps_file(b"secret"));
+}
+
+#[test]
+fn a_purge_names_a_silent_cache_after_a_restart_and_when_it_is_repeated() {
+    let machine = Machine::durable(Simulation::new(1), Settings::default());
+    let report = CacheReport { id: Some("1".to_owned()), name: "edge".to_owned(), round: None };
+    machine.registry.bin().note_cache(report);
+    machine.push_layers("app", Some("a"), &[b"secret"]);
+    machine.simulation.run_for(HOUR);
+    machine.remove("a");
+
+    let machine = machine.power_cycle(2, Settings::default());
+    for _ in 0..2 {
+        let purged = machine.run(machine.registry.bin().purge(&name("app"), Some(&Reference::Tag(tag("a")))));
+        let caches = purged.unwrap().caches;
+        let unconfirmed = [caches.pending, caches.absent].concat();
+        assert!(unconfirmed.len() == 1 && unconfirmed[0].starts_with("edge: silent"), "{unconfirmed:?}");
+    }
 }
 
 #[test]
@@ -453,10 +477,11 @@ fn a_cache_learns_nothing_about_a_repository_that_it_may_not_read() {
 }
 
 #[test]
-fn a_purge_on_a_full_disk_fails_until_its_list_is_stored() {
+fn a_large_purge_on_a_full_disk_removes_nothing_until_it_is_recorded() {
     for is_repeated in [true, false] {
         let machine = Machine::durable(Simulation::new(1), Settings::default());
-        machine.push_layers("app", Some("a"), &[b"secret"]);
+        let layers = Vec::from_iter((0..600).map(|number| format!("secret {number}")));
+        machine.push_layers("app", Some("a"), &Vec::from_iter(layers.iter().map(String::as_bytes)));
         machine.push_layers("app", Some("b"), &[b"fine"]);
         machine.remove("a");
         let reference = Reference::parse("a").unwrap();
@@ -465,10 +490,9 @@ fn a_purge_on_a_full_disk_fails_until_its_list_is_stored() {
         disk.set_capacity(1 << 40);
         let used = (1 << 40) - disk.free_bytes(Path::new("/")).unwrap();
         disk.set_capacity(used + 100_000);
-        machine.simulation.run_for(Duration::from_secs(5));
         for _ in 0..2 {
-            assert!(matches!(purge(), Err(Error::Unavailable(why)) if why.contains("full disk")));
-            assert!(!machine.keeps_file(b"secret"));
+            assert!(matches!(purge(), Err(Error::Unavailable(why)) if why.contains("too full")));
+            assert!(machine.keeps_file(b"secret 0"));
         }
         disk.set_capacity(1 << 40);
         machine.simulation.run_for(Duration::from_secs(2));
@@ -478,7 +502,7 @@ fn a_purge_on_a_full_disk_fails_until_its_list_is_stored() {
             machine.simulation.run_for(HOUR);
         }
         let (listed, _) = machine.registry.bin().purged_content(&name("app"), None).unwrap();
-        assert!(listed.contains(&Digest::sha256(b"secret")));
+        assert!(listed.contains(&Digest::sha256(b"secret 0")) && !machine.keeps_file(b"secret 0"));
     }
 }
 
