@@ -32,6 +32,22 @@ async fn pull(users: &Users, host: &Host) {
 }
 
 #[test]
+fn a_mirror_lists_its_copies_while_the_upstream_hangs() {
+    play(swarm(1, 1), MIRROR, async |scene| {
+        let (upstream, users) = start_upstream(&scene.group, 1).await;
+        pull(&users, scene.group.host(0)).await;
+        scene.wait(60).await;
+        upstream.process().unwrap().pause();
+        for seconds_max in [6, 1] {
+            let began = scene.group.world.clock.monotonic();
+            let listed = scene.get(0, &format!("/v2/up.lan/{APP}/tags/list")).await.expect(200);
+            assert!(listed.json()["tags"][0] == "v1" && listed.header("warning").is_some());
+            assert!(scene.group.world.clock.monotonic() - began < Duration::from_secs(seconds_max));
+        }
+    });
+}
+
+#[test]
 fn a_mirror_with_a_full_disk_follows_a_tag_and_stores_it_once_there_is_room() {
     let configuration = "[[upstream]]\naddress = 'up.lan=http://10.0.0.60:5000'\nfresh_for = '1s'\n";
     for members in [1, 2] {

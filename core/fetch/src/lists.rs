@@ -12,7 +12,7 @@ use dockless_access::Principal;
 use dockless_local::{Checked, Error, Freshness, LocalStorage, PAGE_ITEMS_MAX, Page};
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, Lru, timeout};
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 
 use self::referrers::{DESCRIPTORS_MAX, LISTS_MAX};
 use crate::lookup::unanswered;
@@ -31,6 +31,11 @@ const UPSTREAM_LIST_MAX: Duration = Duration::from_secs(300);
 
 /// How long a node with cached tags waits for the list of a registry whose last request failed.
 const RECOVERED_WITHIN: Duration = Duration::from_millis(500);
+
+/// How long a node with cached tags waits for a list before it probes the registry, and then for the probe. A long list
+/// takes minutes, so its delay alone is no outage.
+const PROBE_AFTER: Duration = Duration::from_secs(1);
+const PROBE_MAX: Duration = Duration::from_secs(4);
 
 /// How long a complete tag list is kept for a client that reads it page by page.
 const PAGING_MAX: Duration = Duration::from_secs(60);
@@ -124,13 +129,19 @@ impl SourceLists {
         }
         let upstream = self.sources.upstream_of(&context.repository).ok_or(Error::NameUnknown)?;
         Box::pin(self.visibilities.check_before_list(&context.repository)).await?;
-        let has_copy = !self.local.view()?.tags(&context.repository, None, 1)?.is_empty();
+        let cached = self.local.view()?.tags(&context.repository, None, 1)?.pop();
+        let has_copy = cached.is_some();
         let is_down = upstream.health.lock().failures() > 0;
         let listing = Box::pin(self.mirrored_tags(&upstream, context));
-        let listed = if has_copy && is_down {
-            timeout(clock, RECOVERED_WITHIN, listing).await.ok()
-        } else {
-            Some(listing.await)
+        let listed = match cached {
+            None => Some(listing.await),
+            Some(_) if is_down => timeout(clock, RECOVERED_WITHIN, listing).await.ok(),
+            Some((tag, _)) => {
+                match select(listing, Box::pin(self.until_silent(&upstream, context, &tag))).await {
+                    Either::Left((listed, _)) => Some(listed),
+                    Either::Right(_) => None,
+                }
+            }
         };
         let is_unanswered =
             |listed: &Result<_, Error>| has_copy && matches!(listed, Err(Error::Unavailable(_)));
@@ -142,6 +153,21 @@ impl SourceLists {
         let entry = (clock.monotonic(), tags.clone(), freshness);
         self.tag_lists.insert_with_cost(context.clone(), entry, tags.len() as u64);
         Ok((tags, freshness))
+    }
+
+    /// Ends only if an upstream registry does not answer a request for a cached tag either.
+    async fn until_silent(&self, tracked: &TrackedSource, context: &RequestContext, tag: &Tag) {
+        let clock = &*self.local.runtime.clock;
+        clock.sleep(PROBE_AFTER).await;
+        // The probe is no pull.
+        let context = RequestContext { is_prefetch: true, ..context.clone() };
+        if let Some(upstream) = tracked.source.upstream()
+            && timeout(clock, PROBE_MAX, upstream.resolve(&context, tag)).await.is_err()
+        {
+            let error = SourceError::Unavailable(format!("no answer within {PROBE_MAX:?}"));
+            return tracked.failed_at(clock.monotonic(), PROBE_MAX, &error, "a list");
+        }
+        std::future::pending().await
     }
 
     /// The tags that sources have for a repository, unsorted and possibly with duplicates. Sources that fail are left
