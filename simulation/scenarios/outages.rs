@@ -187,3 +187,26 @@ fn a_cache_of_a_registry_without_logins_asks_for_none() {
         });
     }
 }
+
+#[test]
+fn a_cache_moves_on_from_a_server_that_was_switched_off() {
+    for (kind, servers) in [(FrontKind::Agent, Kind::Cluster), (FrontKind::Guest, Kind::Swarm)] {
+        for lost in 0..3 {
+            play(Setup { front: Some(kind), ..Setup::plain(servers, 3, 3) }, "", async move |scene| {
+                let front = Front::new(&scene.group, kind, 1);
+                front.connect(&scene.group, &scene.users).await.unwrap();
+                scene.push(0, APP, "v1", IMAGE).await;
+                scene.wait(70).await;
+                let site = Site { scene, users: Users::new(&scene.group.setup), cache: front.host };
+                let clock = &scene.group.world.clock;
+                scene.group.inflict(lost, Fault::PowerCut);
+                let began = clock.monotonic();
+                site.get(&Caller::Client(None), "/v2/token").await;
+                assert!(clock.monotonic() - began < Duration::from_secs(4), "{kind:?} {lost}");
+                for path in site.paths(APP, "v1", IMAGE) {
+                    site.get(&Caller::Client(None), &path).await.expect(200);
+                }
+            });
+        }
+    }
+}

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dockless_agent::{Agent, Asker, Chunks, Location, REVALIDATION_TIMEOUT, Registries, SendError};
+use dockless_agent::{Agent, Asker, Chunks, Location, Registries, SendError};
 use dockless_config::failure::Failure;
 use dockless_engines::Engine;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
@@ -23,7 +23,7 @@ use dockless_swarm::{Isolation, Swarm};
 use dockless_upstream::{
     Account, CLUSTER, Follower, Members, Servers, UpstreamMetrics, UpstreamRegistry, UpstreamSetupError,
 };
-use futures_util::future::{Either, select};
+use futures_util::future::Either;
 use http::{HeaderValue, Request, Response};
 use parking_lot::Mutex;
 
@@ -41,17 +41,6 @@ const SERVERS_FILE: &str = "servers.json";
 
 /// How long an engine may take to look up a tag. Another agent waits two seconds for the whole answer.
 const ENGINE_ANSWER_MAX: Duration = Duration::from_secs(1);
-
-/// How long the servers may take for a probe if the cache can answer instead. With the delay before the probe and the
-/// hash of a password, the client has its answer within a second.
-const PROBE_FOR_CACHED: Duration = Duration::from_millis(500);
-
-/// The same if it cannot: while the servers have answered so far, and after they have failed.
-const PROBE_FOR_UNCACHED: Duration = Duration::from_secs(10);
-const PROBE_AFTER_FAILURE: Duration = Duration::from_secs(1);
-
-/// How long such a read is repeated before the first probe, which covers the restart of a server.
-const RETRIED_FOR: Duration = Duration::from_secs(2);
 
 /// The parts of a node that is an agent or a guest.
 pub(super) struct AgentParts {
@@ -247,42 +236,18 @@ impl Registries for AgentRegistries {
         request: Request<Bytes>,
         is_optional: bool,
     ) -> Result<Response<Chunks>, SendError> {
-        match &self.members {
-            Some(members) => {
-                members.forward(request, is_optional).await.map_err(|error| SendError::Failed(error.into()))
-            }
-            None if !is_optional => {
-                let servers = self.servers.as_ref().ok_or(SendError::NoCluster)?;
-                let patience = if servers.is_failing() { PROBE_AFTER_FAILURE } else { PROBE_FOR_UNCACHED };
-                let away = async {
-                    self.clock.sleep(RETRIED_FOR).await;
-                    servers.until_away(patience).await
-                };
-                match select(self.send(request.map(Either::Left)), Box::pin(away)).await {
-                    Either::Left((answer, _)) => answer,
-                    Either::Right((why, _)) => Err(SendError::Failed(why.into())),
-                }
-            }
-            None => {
-                let sending =
-                    timeout(&*self.clock, REVALIDATION_TIMEOUT, self.send(request.map(Either::Left)));
-                sending.await.unwrap_or_else(|_| {
-                    let late = SendError::TimedOut(REVALIDATION_TIMEOUT);
-                    self.servers.iter().for_each(|servers| servers.note_failure(&late));
-                    Err(late)
-                })
-            }
-        }
+        let servers = self.servers.as_ref().ok_or(SendError::NoCluster)?;
+        let answer = if is_optional {
+            servers.forward_optional(request).await
+        } else {
+            servers.forward_briefly(request).await
+        };
+        answer.map_err(|error| SendError::Failed(error.into()))
     }
 
     async fn until_away(&self) {
-        let Some(servers) = &self.servers else { return };
-        let away = servers.until_away(PROBE_FOR_CACHED);
-        if self.is_guest() {
-            // A member may wait much longer for the one with the newest image of a tag.
-            away.await;
-        } else if timeout(&*self.clock, REVALIDATION_TIMEOUT, away).await.is_err() {
-            servers.note_failure(&SendError::TimedOut(REVALIDATION_TIMEOUT));
+        if let Some(servers) = &self.servers {
+            servers.until_given_up().await;
         }
     }
 

@@ -58,7 +58,7 @@ pub use crate::public::PublicContent;
 const CONSENT_HOLDS: Duration = Duration::from_secs(60);
 
 /// How long a registry may take to answer before the agent does without it, where it can.
-pub const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(5);
+const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of remembered consents, about 100 bytes each.
 const CONSENTS_MAX: usize = 10_000;
@@ -165,8 +165,8 @@ pub trait Registries: Send + Sync {
     /// Sends a request to the cluster. Its body is in memory or a stream.
     async fn send(&self, request: Request<Either<Bytes, Chunks>>) -> Result<Response<Chunks>, SendError>;
 
-    /// As [`Registries::send`], for a request that may be repeated. Gives up once no server is there, and sooner if the
-    /// request `is_optional`.
+    /// As [`Registries::send`], for a request that may be repeated. Gives up once no server is there, and on a slow
+    /// server too if the request `is_optional`.
     async fn send_briefly(
         &self,
         request: Request<Bytes>,
@@ -189,9 +189,6 @@ pub enum SendError {
     /// The agent has no servers.
     #[error("is not configured")]
     NoCluster,
-    /// No response arrived within this time.
-    #[error("does not answer within {0:?}")]
-    TimedOut(Duration),
     /// The request failed at every server.
     #[error(transparent)]
     Failed(Box<dyn std::error::Error + Send + Sync>),

@@ -103,9 +103,6 @@ pub enum RequestError {
     /// The response of the token server has no usable token.
     #[error("returned no valid token")]
     InvalidToken,
-    /// No member answers the greeting of a guest, for these reasons.
-    #[error("has no member that answers: {0}")]
-    NoMember(String),
 
     /// A rotation has ended the token of a guest.
     #[error(

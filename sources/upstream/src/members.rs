@@ -1,4 +1,5 @@
-//! The members that a guest uses: it learns them from each other, and reads there with its clients' credentials.
+//! Keeps the [`Servers`] of a guest those of its registry: it learns the members from each other. A guest reads there with
+//! its clients' credentials.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,13 +16,13 @@ use dockless_rest::guests::{
 };
 use dockless_runtime::{Lru, Runtime, StateFile, timeout};
 use futures_util::FutureExt as _;
-use futures_util::future::{Either, join_all, select, select_ok};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use futures_util::future::{Either, join_all, select_ok};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use parking_lot::Mutex;
 
 use crate::error::{RequestError, UpstreamSetupError};
 use crate::nearness::Reached;
-use crate::servers::{Chunks, Clients, Servers};
+use crate::servers::{Clients, Servers};
 use crate::upstream::CLUSTER;
 
 /// The number of members that a guest knows. A request is tried at each before it fails.
@@ -32,9 +33,6 @@ const WELCOME_MAX: Duration = Duration::from_secs(3);
 
 /// The delay before the next address of a member is tried in parallel (RFC 8305, section 5).
 const NEXT_AFTER: Duration = Duration::from_millis(250);
-
-/// How long a request may go unanswered before the guest checks which members are there.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The time limit for a permit. Without one, the blob comes from a member.
 const PERMIT_MAX: Duration = Duration::from_secs(5);
@@ -56,21 +54,10 @@ pub struct Members {
     seeds: Vec<String>,
     file: StateFile<Vec<KnownMember>>,
     status: Mutex<GuestStatus>,
-    /// Locked during a greeting.
-    greeted: tokio::sync::Mutex<Greeted>,
+    /// The content of the file. Locked during a greeting.
+    saved: tokio::sync::Mutex<Vec<KnownMember>>,
     /// The `Authorization` that a member last accepted for each repository, and when.
     logins: Lru<String, (HeaderValue, Duration)>,
-}
-
-/// What the last greeting has left.
-#[derive(Default)]
-struct Greeted {
-    /// Where this guest listens.
-    addresses: Vec<SocketAddr>,
-    /// When it ended.
-    at: Duration,
-    /// The content of the file.
-    saved: Vec<KnownMember>,
 }
 
 impl Members {
@@ -92,6 +79,7 @@ impl Members {
         let known = known.ok().flatten().unwrap_or_default();
         let addresses = known.iter().filter_map(|member| member.addresses.first()).chain(&seeds);
         let servers = Servers::of_guest(runtime.clone(), origins(addresses), &tls, is_replaced)?;
+        servers.set_spare(spare_origins(known.iter()));
         let members = known.iter().map(|member| MemberOfGuest { member: member.clone(), reached: false });
         let status = Mutex::new(GuestStatus { members: members.collect(), ..GuestStatus::default() });
         Ok(Arc::new(Self {
@@ -100,7 +88,7 @@ impl Members {
             seeds,
             file,
             status,
-            greeted: Greeted { saved: known, ..Greeted::default() }.into(),
+            saved: known.into(),
             logins: Lru::new(LOGINS_MAX),
         }))
     }
@@ -109,47 +97,6 @@ impl Members {
     #[must_use]
     pub fn servers(&self) -> Arc<Servers> {
         self.servers.clone()
-    }
-
-    /// As [`Servers::forward`], for a request that may be repeated. A member that was switched off does not refuse it,
-    /// and must not look like the loss of all: after a short silence, the request goes to one that answers a greeting.
-    /// If none does, it fails at once if it `is_optional`, or if none did before.
-    ///
-    /// # Errors
-    /// Why no member answered.
-    pub async fn forward(
-        &self,
-        request: Request<Bytes>,
-        is_optional: bool,
-    ) -> Result<Response<Chunks>, RequestError> {
-        let clock = &self.runtime.clock;
-        let (begun, asked) = (clock.monotonic(), self.servers.preferred());
-        let send = || Box::pin(self.servers.forward(request.clone().map(Either::Left)));
-        let was_offline = self.status.lock().problem.is_some();
-        let silence = if was_offline { Duration::ZERO } else { SILENCE_MAX };
-        let is_gone = async {
-            clock.sleep(silence).await;
-            let mut greeted = self.greeted.lock().await;
-            // Concurrent requests share one greeting.
-            if greeted.at < begun + silence {
-                Box::pin(self.greet_all(&mut greeted)).await;
-            }
-            drop(greeted);
-            let reached = reached(&self.status().members, true);
-            // On a congested link, the response may come although the greeting was late.
-            if reached.contains(&asked) || (reached.is_empty() && !is_optional && !was_offline) {
-                std::future::pending::<()>().await;
-            }
-            reached
-        };
-        let reached = match select(send(), Box::pin(is_gone)).await {
-            Either::Left((answer, _)) => return answer,
-            Either::Right((reached, _)) => reached,
-        };
-        if reached.is_empty() {
-            return Err(RequestError::NoMember(self.status().problem.unwrap_or_default()));
-        }
-        send().await
     }
 
     /// The result of the last greeting.
@@ -202,13 +149,8 @@ impl Members {
 
     /// Greets all known members and those that they name. Returns other guests; `None` if no member answers.
     pub async fn greet(&self, addresses: Vec<SocketAddr>) -> Option<Vec<KnownGuest>> {
-        let mut greeted = self.greeted.lock().await;
-        greeted.addresses = addresses;
-        self.greet_all(&mut greeted).await
-    }
-
-    async fn greet_all(&self, greeted: &mut Greeted) -> Option<Vec<KnownGuest>> {
-        let body = Bytes::from(serde_json::to_vec(&Greeting { addresses: greeted.addresses.clone() }).ok()?);
+        let mut saved = self.saved.lock().await;
+        let body = Bytes::from(serde_json::to_vec(&Greeting { addresses }).ok()?);
         let known: Vec<KnownMember> = self.status().members.into_iter().map(|one| one.member).collect();
         let places = known.iter().map(|member| &member.addresses).chain([&self.seeds]);
         let mut first = join_all(places.map(|addresses| self.greet_at(addresses, &body))).await;
@@ -222,7 +164,6 @@ impl Members {
             let mut status = self.status.lock();
             status.members.iter_mut().for_each(|member| member.reached = false);
             status.problem = Some(Vec::from_iter(problems).join("; "));
-            greeted.at = self.runtime.clock.monotonic();
             return None;
         }
         let mut new = merge(&welcomes);
@@ -235,10 +176,9 @@ impl Members {
         let mut list: Vec<KnownMember> = members.iter().map(|one| one.member.clone()).collect();
         list.sort_by(|one, other| one.id.cmp(&other.id));
         *self.status.lock() = GuestStatus { members, ..GuestStatus::default() };
-        greeted.at = self.runtime.clock.monotonic();
-        if list != greeted.saved {
+        if list != *saved {
             match self.file.save_async(&self.runtime, &list).await {
-                Ok(()) => greeted.saved = list,
+                Ok(()) => *saved = list,
                 Err(error) => {
                     tracing::warn!(%error, "cannot remember the members; retrying after the next greeting")
                 }
@@ -264,6 +204,7 @@ impl Members {
         others.extend(unreached.iter().cloned());
         *self.servers.unreached.lock() = unreached;
         self.servers.replace(preferred, others);
+        self.servers.set_spare(spare_origins(members.iter().map(|one| &one.member)));
     }
 
     /// The welcome from the first of `addresses` that answers, which then is the first address of its member.
@@ -324,6 +265,11 @@ fn reached(members: &[MemberOfGuest], is_reached: bool) -> Vec<String> {
     origins(
         members.iter().filter(|one| one.reached == is_reached).filter_map(|one| one.member.addresses.first()),
     )
+}
+
+/// The other addresses of the members, one of which may work after this machine has changed its network.
+fn spare_origins<'a>(members: impl Iterator<Item = &'a KnownMember>) -> Vec<String> {
+    origins(members.flat_map(|member| member.addresses.iter().skip(1)))
 }
 
 fn origins<'a>(addresses: impl Iterator<Item = &'a String>) -> Vec<String> {

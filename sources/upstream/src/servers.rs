@@ -1,5 +1,8 @@
-//! The servers of an agent's cluster. A request that fails at one is repeated at the next, or on a new connection,
+//! The servers of an agent or guest. A request that fails at one is repeated at the next, or on a new connection,
 //! which a load balancer leads to another one.
+//!
+//! The kind of token decides only how the list is kept current: by `follower.rs` for an agent, and by `members.rs` for a
+//! guest.
 
 mod liveness;
 
@@ -40,17 +43,26 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause, as a multiple of the first.
 const PAUSES_MAX: u32 = 4;
 
-/// How long a server may take to begin its response to a read, unless it is the last attempt.
-const READ_MAX: Duration = Duration::from_secs(10);
+/// How long a server may take for a read although it answers probes.
+#[derive(Clone, Copy)]
+struct ReadLimits {
+    /// Until the next server is asked, unless it is the last attempt.
+    attempt: Duration,
+    /// Until cached content is served instead.
+    cached: Duration,
+}
 
-/// The same for a member of a swarm, which may wait 20 seconds for another one. A guest notices by its greetings that a
-/// member is gone.
-const READ_OF_GUEST_MAX: Duration = Duration::from_secs(25);
+const READS_OF_AGENT: ReadLimits =
+    ReadLimits { attempt: Duration::from_secs(10), cached: Duration::from_secs(5) };
+
+/// A member of a swarm may wait 20 seconds for another one. Clients give up after 30.
+const READS_OF_GUEST: ReadLimits =
+    ReadLimits { attempt: Duration::from_secs(25), cached: Duration::from_secs(23) };
 
 /// How long no other server is asked about an unconfirmed tag, after none could confirm one.
 const UNCONFIRMED_HOLDS: Duration = Duration::from_secs(5);
 
-/// The same for other requests with a short body. The last one of an upload waits until the blob is copied.
+/// The time limit for other requests with a short body. The last one of an upload waits until the blob is copied.
 const ANSWER_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The maximum pause in the body of a response.
@@ -68,13 +80,15 @@ pub struct Servers {
     runtime: Runtime,
     /// Scheme, host and port of each, in the order in which they are asked; not empty.
     origins: Mutex<Vec<String>>,
+    /// Further addresses of the same servers, which only probes try.
+    spare: Mutex<Vec<String>>,
     /// Those that did not answer the last greeting of a guest.
     pub(crate) unreached: Mutex<Vec<String>>,
     pub(crate) nearness: Nearness,
     /// When all servers last failed to confirm a tag.
     unconfirmed_at: Mutex<Option<Duration>>,
     liveness: Mutex<Liveness>,
-    read_max: Duration,
+    read_limits: ReadLimits,
     clients: Mutex<Clients>,
     pub(crate) contact: LastContact,
     /// Whether the token of this guest was replaced. Whoever still takes it may be an excluded machine.
@@ -144,7 +158,13 @@ impl Servers {
         ca: Option<&[u8]>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         let origins: Option<Vec<String>> = addresses.iter().map(|address| Self::origin(address)).collect();
-        Self::build(runtime, origins.unwrap_or_default(), Arc::default(), Clients::trusting(ca)?, READ_MAX)
+        Self::build(
+            runtime,
+            origins.unwrap_or_default(),
+            Arc::default(),
+            Clients::trusting(ca)?,
+            READS_OF_AGENT,
+        )
     }
 
     /// The members of a guest, which `tls` recognises at any address.
@@ -155,7 +175,7 @@ impl Servers {
         is_replaced: Arc<AtomicBool>,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         let clients = Clients::new(Some(tls), || Ok(dockless_http::client_with(tls.clone())))?;
-        Self::build(runtime, origins, is_replaced, clients, READ_OF_GUEST_MAX)
+        Self::build(runtime, origins, is_replaced, clients, READS_OF_GUEST)
     }
 
     fn build(
@@ -163,7 +183,7 @@ impl Servers {
         mut origins: Vec<String>,
         is_replaced: Arc<AtomicBool>,
         clients: Clients,
-        read_max: Duration,
+        read_limits: ReadLimits,
     ) -> Result<Arc<Self>, UpstreamSetupError> {
         if origins.is_empty() {
             return Err(UpstreamSetupError::Servers);
@@ -176,11 +196,12 @@ impl Servers {
         Ok(Arc::new(Self {
             runtime,
             origins: origins.into(),
+            spare: Mutex::default(),
             unreached: Mutex::default(),
             nearness: Nearness::default(),
             unconfirmed_at: Mutex::default(),
             liveness: Mutex::default(),
-            read_max,
+            read_limits,
             clients: clients.into(),
             contact: LastContact::default(),
             is_replaced,
@@ -215,6 +236,19 @@ impl Servers {
         reached.rotate_left(current.unwrap_or(0));
         if !reached.is_empty() {
             *origins = [reached, others].concat();
+        }
+    }
+
+    pub(crate) fn set_spare(&self, origins: Vec<String>) {
+        *self.spare.lock() = origins;
+    }
+
+    /// Asks the server at this address first from now on.
+    fn prefer(&self, origin: String) {
+        let mut origins = self.origins.lock();
+        match origins.iter().position(|known| *known == origin) {
+            Some(position) => origins.rotate_left(position),
+            None => origins.insert(0, origin),
         }
     }
 
@@ -338,7 +372,7 @@ impl Servers {
                     .any(|start| target.starts_with(start)));
         let (clock, clients, origins) = (&*self.runtime.clock, self.clients(), self.origins.lock().clone());
         let attempts = origins.len().max(ATTEMPTS_MIN);
-        let mut last = Err(RequestError::Timeout(READ_MAX));
+        let mut last = Err(RequestError::Timeout(self.read_limits.attempt));
         for (number, pause) in (0..attempts).zip(0u32..) {
             if pause > 0 {
                 clock.sleep(PAUSE * pause.min(PAUSES_MAX)).await;
@@ -353,7 +387,7 @@ impl Servers {
             let request = client.request(method.clone(), url).headers(headers.clone());
             let mut attempt = Attempt { servers: self, origin, is_answered: false };
             let is_read = *method == Method::GET || *method == Method::HEAD;
-            let limit = if is_read && number + 1 < attempts { self.read_max } else { ANSWER_MAX };
+            let limit = if is_read && number + 1 < attempts { self.read_limits.attempt } else { ANSWER_MAX };
             let sent_at = clock.monotonic();
             let sent = match &body {
                 Either::Left(bytes) => timeout(clock, limit, client.send(request.body(bytes.clone()))).await,
