@@ -3,7 +3,7 @@
 use super::swarm;
 use crate::change::{Change, Right, Upload};
 use crate::objects::ObjectRequest;
-use crate::plan::{APP, Action, Fault, FrontKind, Kind, Line, Logins, Plan, Setup, Slip, Step};
+use crate::plan::{APP, Action, EXPIRING, Fault, FrontKind, Kind, Line, Logins, Plan, Setup, Slip, Step};
 use crate::run::{carry_out, simulate};
 use crate::seeds::log_to_test;
 
@@ -531,4 +531,71 @@ fn a_new_holder_does_not_wait_for_a_layer_that_the_others_have_collected() {
         ..swarm(5, 2)
     };
     replay(1_132_341, setup, steps);
+}
+
+/// Member 0 knows the new tag and the old deletion of its manifest, and checks them just as logins are turned on.
+#[test]
+fn a_refused_lookup_does_not_prove_that_a_tag_dangles() {
+    let steps = vec![
+        Step(
+            2,
+            Action::Change(Change::Push { repository: EXPIRING, tag: "v2", image: 2, upload: Upload::Mount }),
+        ),
+        Step(
+            1,
+            Action::Change(Change::Push { repository: APP, tag: "v2", image: 3, upload: Upload::Chunks }),
+        ),
+        Step(
+            2,
+            Action::Change(Change::Push { repository: EXPIRING, tag: "v2", image: 5, upload: Upload::Mount }),
+        ),
+        Step(0, Action::FaultAtFront(Fault::Kill)),
+        Step(
+            0,
+            Action::Change(Change::Push { repository: APP, tag: "v2", image: 2, upload: Upload::Chunks }),
+        ),
+        Step(0, Action::List(APP)),
+        Step(2, Action::Change(Change::RemoveRepository(APP))),
+        Step(
+            2,
+            Action::Change(Change::Push { repository: EXPIRING, tag: "v1", image: 0, upload: Upload::Mount }),
+        ),
+        Step(2, Action::Change(Change::RemoveRepository(APP))),
+        Step(
+            0,
+            Action::Change(Change::Push {
+                repository: EXPIRING,
+                tag: "v2",
+                image: 4,
+                upload: Upload::Chunks,
+            }),
+        ),
+        Step(0, Action::Change(Change::SetTag { repository: EXPIRING, tag: "v2", image: 4 })),
+        Step(0, Action::Change(Change::RemoveRepository(EXPIRING))),
+        Step(2, Action::Change(Change::RemoveRepository(APP))),
+        Step(
+            2,
+            Action::Change(Change::Push {
+                repository: EXPIRING,
+                tag: "v1",
+                image: 1,
+                upload: Upload::Chunks,
+            }),
+        ),
+        Step(0, Action::Change(Change::SetTag { repository: APP, tag: "v1", image: 0 })),
+        Step(0, Action::Change(Change::SetTag { repository: APP, tag: "v1", image: 5 })),
+        Step(1, Action::Change(Change::SetTag { repository: EXPIRING, tag: "v2", image: 3 })),
+        Step(2, Action::Change(Change::Push { repository: APP, tag: "v2", image: 1, upload: Upload::Whole })),
+        Step(0, Action::List(EXPIRING)),
+        Step(
+            1,
+            Action::Change(Change::Push { repository: APP, tag: "v1", image: 1, upload: Upload::Chunks }),
+        ),
+        Step(0, Action::PullAtFront(APP, "latest")),
+        Step(0, Action::RequireLogins),
+        Step(0, Action::PullAtFront(EXPIRING, "v1")),
+    ];
+    let setup =
+        Setup { has_faults: false, logins: Logins::Later, front: Some(FrontKind::Guest), ..swarm(3, 2) };
+    replay(1_132_619, setup, steps);
 }

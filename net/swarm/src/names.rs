@@ -33,7 +33,7 @@ mod serve;
 mod withdrawal;
 mod writers;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -448,7 +448,7 @@ impl NameResolver {
     /// answered.
     async fn delete_dangling_tags(&self, repository: &RepositoryName, manifest: Digest) -> Result<(), Error> {
         let tags = self.peers.dangling_tags(&self.peers.registry.stored().view()?, repository, &manifest)?;
-        let authors = BTreeSet::from_iter(tags.iter().map(|tag| tag.stamp.node));
+        let authors = BTreeMap::from_iter(tags.iter().map(|tag| (tag.stamp.node, tag.name.clone())));
         if authors.is_empty() {
             return Ok(());
         }
@@ -457,14 +457,19 @@ impl NameResolver {
         let names = [Reference::Digest(manifest.clone())];
         let mut is_certain = self.refresh_completely(repository).await
             && self.read_names(repository, Some(&names)).await.found.silent.is_empty();
-        for author in authors.iter().filter_map(|node| self.peers.discovery.member(node)) {
+        for (author, tag) in authors {
+            let Some(author) = self.peers.discovery.member(&author) else { continue };
             if !is_certain {
-                continue;
+                break;
             }
+            // A member that withholds the repository sends no changes, which proves nothing. Any other knows its tag.
+            let names = [names[0].clone(), tag];
             let query = ChangesQuery { names: Some(&names), ..ChangesQuery::default() };
             is_certain = match self.peers.changes_of(&author, repository, query, LOOKUP_ANSWER_MAX).await {
-                Ok(answer) => self.peers.merge(repository, answer.changes).await?,
-                Err(_) => false,
+                Ok(answer) if !answer.changes.is_empty() => {
+                    self.peers.merge(repository, answer.changes).await?
+                }
+                _ => false,
             };
         }
         if is_certain {
