@@ -11,6 +11,7 @@
 //! within one directory is atomic.
 
 mod counted;
+mod direct;
 mod durable;
 mod exact;
 mod foreign;
@@ -26,6 +27,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use counted::CountedDisk;
+pub use direct::{BulkWriter, DIRECT_BLOCK_BYTES, DirectIo};
 pub use durable::{create_dir_durable, read_file, remove_durable, rename_durable, write_file_durable};
 pub use exact::{read_exact_at, read_kernel_file, write_all_at, write_all_vectored_at};
 pub use foreign::{ForeignFile, ForeignRoot};
@@ -132,6 +134,11 @@ pub trait DiskFile: Send + Sync {
     /// # Errors
     /// `StorageFull`, or another error of the disk.
     fn write_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<usize>;
+
+    /// The same file without the page cache, for [`DirectIo`]. `None` if its file system does not support that well.
+    fn direct(&self) -> Option<&dyn DiskFile> {
+        None
+    }
 
     /// Makes the bytes and size durable.
     ///

@@ -101,12 +101,18 @@ impl ChainList {
     /// Whether `bytes` is piece `index` of the blob with `digest`, assuming that this list belongs to that blob.
     #[must_use]
     pub fn accepts(&self, digest: &Digest, index: usize, bytes: &[u8]) -> bool {
-        let length = usize::try_from(piece_length(self.size, index)).unwrap_or(usize::MAX);
-        if !self.covers(index) || bytes.len() != length {
+        self.accepts_parts(digest, index, &[bytes])
+    }
+
+    /// Like [`ChainList::accepts`], for a piece in several parts.
+    #[must_use]
+    pub fn accepts_parts(&self, digest: &Digest, index: usize, parts: &[impl AsRef<[u8]>]) -> bool {
+        let length: u64 = parts.iter().map(|part| part.as_ref().len() as u64).sum();
+        if !self.covers(index) || length != piece_length(self.size, index) {
             return false;
         }
         let mut hash = self.state_before(index);
-        hash.update(bytes);
+        parts.iter().for_each(|part| hash.update(part.as_ref()));
         self.matches_state_after(index, &hash, digest)
     }
 

@@ -32,4 +32,4 @@ pub use error::StoreError;
 pub use filesystem::{FilesystemStore, UploadReader, blob_path, incoming_path, quarantine_path};
 pub use memory::MemoryStore;
 pub use settings::Settings;
-pub use upload::{NewUpload, UploadId, UploadIdError, UploadStatus, UploadWriter};
+pub use upload::{NewUpload, NextUse, UploadId, UploadIdError, UploadStatus, UploadWriter};

@@ -3,10 +3,11 @@
 //! The intermediate SHA-256 state is recorded at every *border*, which is a multiple of 256 KiB. These states give the
 //! blob's *chain list*, with which each piece of the blob can be verified by itself.
 
+use bytes::Bytes;
 use dockless_oci::digest::{Algorithm, Digest, Hasher, Sha256State};
 
 use crate::chain::recorder::ChainRecorder;
-use crate::chain::{ChainList, PIECE_BYTES_MIN};
+use crate::chain::{ChainList, PIECE_BYTES_MIN, STATE_BYTES};
 
 /// All hashes that are computed in one pass over an upload.
 #[derive(Clone)]
@@ -17,6 +18,14 @@ pub(crate) struct RunningHashes {
     /// A second hash, if the client announced an algorithm other than SHA-256. A resumed upload has none, because the
     /// hash would miss the earlier bytes.
     hinted: Option<Hasher>,
+}
+
+/// The hashes after further bytes, until [`RunningHashes::accept`] adds them.
+pub(crate) struct Hashed {
+    /// Without a chain list, which may be too long to copy.
+    hashes: RunningHashes,
+    /// The states at the borders within these bytes.
+    states: Vec<[u8; STATE_BYTES]>,
 }
 
 impl RunningHashes {
@@ -61,6 +70,24 @@ impl RunningHashes {
                 border(state);
             }
         }
+    }
+
+    /// Hashes bytes that may yet be rejected.
+    pub(crate) fn hash_ahead(&self, parts: &[Bytes]) -> Hashed {
+        let mut hashes = Self { sha256: self.sha256.clone(), chain: None, hinted: self.hinted.clone() };
+        let mut states = Vec::new();
+        parts.iter().for_each(|part| hashes.update(part, |state| states.push(state)));
+        Hashed { hashes, states }
+    }
+
+    /// Adds the bytes of the latest [`RunningHashes::hash_ahead`], and returns the states at their borders.
+    pub(crate) fn accept(&mut self, Hashed { hashes, states }: Hashed) -> Vec<[u8; STATE_BYTES]> {
+        self.sha256 = hashes.sha256;
+        self.hinted = hashes.hinted;
+        if let Some(chain) = &mut self.chain {
+            states.iter().for_each(|state| chain.push(*state));
+        }
+        states
     }
 
     /// The digest of all bytes so far, if it can be computed without reading them again.

@@ -106,11 +106,26 @@ pub struct UploadStatus {
     pub hint: Option<Algorithm>,
 }
 
+/// What happens to the bytes of an upload next, which decides how they are best written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NextUse {
+    /// They are stored.
+    #[default]
+    Stored,
+    /// They are stored, and clients read them meanwhile.
+    Followed,
+    /// Clients read them, and then the upload is probably cancelled.
+    Discarded,
+}
+
 /// Writes the body of one request to an upload.
 ///
 /// If it is dropped without [`UploadWriter::close`], what was written is kept, so that the client can resume.
 #[async_trait]
 pub trait UploadWriter: Send {
+    /// A hint that changes only the speed.
+    fn expect(&mut self, _next_use: NextUse) {}
+
     /// Accepts bytes, and buffers them until a write is worthwhile. Waits while the buffer is full.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ use dockless_oci::digest::{Algorithm, Hasher};
 use dockless_registry::REGISTRY_ID_FILE;
 use dockless_registry::gc::uses::mark_uses_unknown;
 use dockless_runtime::disk::{
-    create_dir_durable, read_file, remove_durable, rename_durable, write_all_at, write_file_durable,
+    BulkWriter, DirectIo, create_dir_durable, read_file, remove_durable, rename_durable, write_file_durable,
 };
 use dockless_runtime::{Disk, DiskFile, OpenMode};
 use dockless_store::{DataDirectory, blob_path, quarantine_path};
@@ -37,6 +37,7 @@ use self::incomplete::Incomplete;
 pub use self::retention::Retention;
 pub use self::states::State;
 pub use self::update::Round;
+use crate::DIRECT_RATE_MIN;
 use crate::error::Error;
 
 /// The number of bytes that are copied at once.
@@ -349,9 +350,14 @@ impl Origin {
 
     fn copy_snapshot(&self, disk: &dyn Disk, to: &Path) -> io::Result<()> {
         let path = snapshot::path_of(&snapshots_in(to), self.index);
-        let write =
-            |file: &dyn DiskFile| read_pieces(&*self.snapshot, |piece, at| write_all_at(file, piece, at));
-        match write_atomically(disk, &path, OpenMode::CreateNewPrivate, write) {
+        let write = |file: &mut BulkWriter| read_pieces(&*self.snapshot, |piece| file.write(piece));
+        match write_atomically(
+            disk,
+            &DirectIo::new(DIRECT_RATE_MIN),
+            &path,
+            OpenMode::CreateNewPrivate,
+            write,
+        ) {
             Ok(()) => Ok(()),
             Err(CopyError::Destination(error)) => Err(error),
             Err(CopyError::Origin(why)) => Err(io::Error::other(format!("the snapshot: {why}"))),
@@ -391,12 +397,13 @@ impl Origin {
             });
             next.map_err(|error| *failure = Some(error)).ok()
         };
+        let direct_io = DirectIo::new(DIRECT_RATE_MIN);
         let work = || {
             while let Some((blob @ ListedBlob { digest, size, .. }, is_unread)) = &next() {
                 let path = blob_path(&store, digest);
                 let has_size = disk.stat(&path).is_ok_and(|stat| stat.size == *size);
                 let new_bytes =
-                    if has_size && (*is_unread || read_blob(disk, &path, digest, |_, _| Ok(())).is_ok()) {
+                    if has_size && (*is_unread || read_blob(disk, &path, digest, |_| Ok(())).is_ok()) {
                         progress(*size);
                         Ok(0)
                     } else if self.is_in_bucket(disk, digest) {
@@ -404,7 +411,7 @@ impl Origin {
                         lock().1.blobs_in_bucket += 1;
                         continue;
                     } else {
-                        self.copy_blob(disk, blob, &path, progress).map(|()| *size)
+                        self.copy_blob(disk, &direct_io, blob, &path, progress).map(|()| *size)
                     };
                 let (_, copied, failure) = &mut *lock();
                 match new_bytes {
@@ -442,6 +449,7 @@ impl Origin {
     fn copy_blob(
         &self,
         disk: &dyn Disk,
+        direct_io: &Arc<DirectIo>,
         blob: &ListedBlob,
         to: &Path,
         progress: impl Fn(u64),
@@ -449,10 +457,10 @@ impl Origin {
         let store = self.data.join("store");
         let (path, quarantined) = (blob_path(&store, &blob.digest), quarantine_path(&store, &blob.digest));
         let copy_file = || {
-            write_atomically(disk, to, OpenMode::CreateNew, |file| {
-                read_blob(disk, &path, &blob.digest, |piece, at| {
+            write_atomically(disk, direct_io, to, OpenMode::CreateNew, |file| {
+                read_blob(disk, &path, &blob.digest, |piece| {
                     progress(piece.len() as u64);
-                    write_all_at(file, piece, at)
+                    file.write(piece)
                 })
             })
         };
@@ -466,7 +474,7 @@ impl Origin {
             }
         };
         let fetched = match &self.node {
-            Some(node) => fetched::fetch(disk, &**node, blob, to, &progress),
+            Some(node) => fetched::fetch(disk, direct_io, &**node, blob, to, &progress),
             None => Err(CopyError::Origin(format!("`{}` is missing", path.display()))),
         };
         match fetched {
@@ -503,9 +511,10 @@ impl Origin {
 /// Creates or replaces a file with what `write` puts into it, if that succeeds.
 fn write_atomically(
     disk: &dyn Disk,
+    direct_io: &Arc<DirectIo>,
     path: &Path,
     mode: OpenMode,
-    write: impl FnOnce(&dyn DiskFile) -> Result<(), CopyError>,
+    write: impl FnOnce(&mut BulkWriter) -> Result<(), CopyError>,
 ) -> Result<(), CopyError> {
     if let Some(folder) = path.parent() {
         create_dir_durable(disk, folder)?;
@@ -513,7 +522,8 @@ fn write_atomically(
     let unfinished = path.with_extension(UNFINISHED_EXTENSION);
     remove_durable(disk, &unfinished)?;
     let file = disk.open(&unfinished, mode)?;
-    if let Err(error) = write(&*file) {
+    let mut writer = direct_io.writer(file.clone(), 0);
+    if let Err(error) = write(&mut writer).and_then(|()| Ok(writer.flush()?)) {
         disk.remove(&unfinished)?;
         return Err(error);
     }
@@ -526,7 +536,7 @@ fn read_blob(
     disk: &dyn Disk,
     path: &Path,
     digest: &Digest,
-    mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
+    mut take: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> Result<(), CopyError> {
     let problem = |what: &str| CopyError::Origin(format!("`{}` {what}", path.display()));
     let file = disk.open(path, OpenMode::Read).map_err(|error| match error.kind() {
@@ -534,18 +544,15 @@ fn read_blob(
         _ => problem(&format!("cannot be opened: {error}")),
     })?;
     let mut hasher = Hasher::new(digest.algorithm());
-    read_pieces(&*file, |piece, at| {
+    read_pieces(&*file, |piece| {
         hasher.update(piece);
-        take(piece, at)
+        take(piece)
     })?;
     if hasher.finish() == *digest { Ok(()) } else { Err(problem("is damaged")) }
 }
 
-/// Passes all pieces of a file to `take`, with their offsets.
-fn read_pieces(
-    file: &dyn DiskFile,
-    mut take: impl FnMut(&[u8], u64) -> io::Result<()>,
-) -> Result<(), CopyError> {
+/// Passes all pieces of a file to `take`, in order.
+fn read_pieces(file: &dyn DiskFile, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), CopyError> {
     let (mut at, mut buffer) = (0, vec![0; PIECE_BYTES]);
     loop {
         let read = file.read_at(&mut buffer, at);
@@ -553,7 +560,7 @@ fn read_pieces(
         if read == 0 {
             return Ok(());
         }
-        take(&buffer[..read], at)?;
+        take(&buffer[..read])?;
         at += read as u64;
     }
 }

@@ -91,6 +91,10 @@ impl DiskFile for CountedFile {
         self.file.write_at(buffers, offset)
     }
 
+    fn direct(&self) -> Option<&dyn DiskFile> {
+        self.file.direct()
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.syncs.inc();
         self.file.sync_data()

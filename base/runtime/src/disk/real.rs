@@ -8,8 +8,8 @@ use std::os::fd::AsFd;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crate::disk::{Disk, DiskEntry, DiskFile, OpenMode, Stat, read_file};
 
@@ -28,6 +28,14 @@ struct RealFile {
     file: File,
     /// A sync has failed. The kernel reports that only once.
     sync_failed: AtomicBool,
+    /// Opened at its first use.
+    direct: OnceLock<Option<Box<RealFile>>>,
+}
+
+impl From<File> for RealFile {
+    fn from(file: File) -> Self {
+        Self { file, sync_failed: AtomicBool::new(false), direct: OnceLock::new() }
+    }
 }
 
 /// Gives only the owner access to `path` (0600). For sockets, which are created by binding them.
@@ -94,7 +102,7 @@ impl Disk for RealDisk {
             OpenMode::CreateNewPrivate => options.create_new(true).mode(0o600),
             OpenMode::ReadWriteOrCreate => options.create(true).truncate(false).mode(0o644),
         };
-        Ok(Arc::new(RealFile { file: options.open(path)?, sync_failed: AtomicBool::new(false) }))
+        Ok(Arc::new(RealFile::from(options.open(path)?)))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -200,6 +208,11 @@ impl DiskFile for RealFile {
         first.map_or(Ok(0), |buffer| self.file.write_at(buffer, offset))
     }
 
+    fn direct(&self) -> Option<&dyn DiskFile> {
+        let open = || Some(Box::new(Self::from(open_direct(&self.file)?)));
+        Some(self.direct.get_or_init(open).as_deref()?)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         if self.sync_failed.load(Ordering::Acquire) {
             return Err(io::Error::other("an earlier sync of this file failed"));
@@ -245,6 +258,28 @@ pub(super) fn read_cached(file: impl AsFd, buffer: &mut [u8], offset: u64) -> io
         Err(Errno::AGAIN | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::INTR) => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Opens a file again for direct I/O, on ext4 and XFS. Other file systems would lose their compression, or wait for the
+/// network at each write.
+#[cfg(target_os = "linux")]
+fn open_direct(file: &File) -> Option<File> {
+    use std::os::fd::AsRawFd as _;
+
+    use rustix::fs::{FsWord, Mode, OFlags, fcntl_getfl, fstatfs, open};
+    const EXT4_MAGIC: FsWord = 0xef53;
+    const XFS_MAGIC: FsWord = 0x5846_5342;
+    if !matches!(fstatfs(file).ok()?.f_type, EXT4_MAGIC | XFS_MAGIC) {
+        return None;
+    }
+    let flags = (fcntl_getfl(file).ok()? & OFlags::RWMODE) | OFlags::DIRECT | OFlags::CLOEXEC;
+    // The file may have been renamed since it was opened.
+    Some(open(format!("/proc/self/fd/{}", file.as_raw_fd()), flags, Mode::empty()).ok()?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_direct(_file: &File) -> Option<File> {
+    None
 }
 
 #[cfg(target_os = "linux")]

@@ -1,13 +1,16 @@
 //! What all parts of the filesystem storage driver share: the runtime, the paths, the limits and the allocation of
 //! space.
 
+use std::sync::Arc;
+
+use dockless_runtime::disk::DirectIo;
 use dockless_runtime::{Allocation, Disk, Priority, Runtime};
 
 use super::layout::Layout;
 use crate::error::StoreError;
 use crate::settings::Settings;
 
-/// How often the progress of an upload is recorded.
+/// How often the progress of an upload is recorded, and which disks count as fast.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     /// The progress is synced after this many bytes, so a power failure loses at most this much of an upload.
@@ -20,11 +23,16 @@ pub(crate) struct Pace {
     ///
     /// With the default of 8 MiB, a record adds one small write to every eight large writes.
     pub(crate) record_every_bytes: u64,
+    /// Blobs bypass the page cache on a disk that writes this many bytes per second.
+    ///
+    /// With the default of 800 MB/s, the disk reads about as fast as a link of 10 Gbit/s carries, so a pull right after a
+    /// push does not wait for it.
+    pub(crate) direct_rate_min: u64,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { durable_every_bytes: 64 << 20, record_every_bytes: 8 << 20 }
+        Self { durable_every_bytes: 64 << 20, record_every_bytes: 8 << 20, direct_rate_min: 800_000_000 }
     }
 }
 
@@ -33,11 +41,12 @@ pub(crate) struct Context {
     pub(crate) layout: Layout,
     pub(crate) settings: Settings,
     pub(crate) pace: Pace,
+    pub(crate) direct_io: Arc<DirectIo>,
 }
 
 impl Context {
     pub(crate) fn new(runtime: Runtime, layout: Layout, settings: Settings, pace: Pace) -> Self {
-        Self { runtime, layout, settings, pace }
+        Self { runtime, layout, settings, pace, direct_io: DirectIo::new(pace.direct_rate_min) }
     }
 
     pub(crate) fn disk(&self) -> &dyn Disk {

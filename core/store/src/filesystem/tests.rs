@@ -5,6 +5,7 @@ mod errors;
 mod evicted;
 mod faults;
 mod incoming;
+mod large;
 mod reads;
 mod restarts;
 
@@ -38,7 +39,7 @@ fn layout() -> Layout {
 }
 
 async fn open(runtime: Runtime, settings: Settings) -> Arc<FilesystemStore> {
-    let pace = Pace { durable_every_bytes: DURABLE_BYTES, record_every_bytes: 1 << 20 };
+    let pace = Pace { durable_every_bytes: DURABLE_BYTES, record_every_bytes: 1 << 20, ..Pace::default() };
     FilesystemStore::open_at(runtime, PathBuf::from(ROOT), settings, pace).await.unwrap()
 }
 
@@ -113,7 +114,7 @@ fn a_small_push_needs_two_syncs() {
 }
 
 #[test]
-fn only_uploads_that_a_client_may_resume_are_synced_before_their_end() {
+fn only_uploads_that_a_client_may_resume_are_durable_before_their_end() {
     let bytes = content(1, 3 * usize::try_from(DURABLE_BYTES).unwrap());
     for resumable in [true, false] {
         let simulation = Simulation::new(3);
@@ -125,7 +126,7 @@ fn only_uploads_that_a_client_may_resume_are_synced_before_their_end() {
         });
         let log = simulation.disk().operation_log();
         let synced = |operation: &&Operation| {
-            operation.kind == OperationKind::SyncData && operation.path.ends_with("data")
+            operation.kind == OperationKind::SyncData && operation.path.ends_with("state")
         };
         assert_eq!(log.iter().filter(synced).count() > 0, resumable);
     }

@@ -1,5 +1,6 @@
 //! Uploads: writing and hashing their data, continuing after a restart, and publishing them as blobs.
 
+mod early_sync;
 pub(crate) mod live_status;
 pub(crate) mod marks;
 pub(crate) mod publish;

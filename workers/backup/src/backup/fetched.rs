@@ -3,10 +3,11 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Digest, RepositoryName};
-use dockless_runtime::disk::write_all_at;
+use dockless_runtime::disk::DirectIo;
 use dockless_runtime::{Disk, OpenMode};
 
 use super::{CopyError, ListedBlob, write_atomically};
@@ -29,6 +30,7 @@ pub trait RunningNode: Send + Sync {
 /// Writes a blob to `to`, which gets its name only when it is verified.
 pub(super) fn fetch(
     disk: &dyn Disk,
+    direct_io: &Arc<DirectIo>,
     node: &dyn RunningNode,
     blob: &ListedBlob,
     to: &Path,
@@ -36,12 +38,11 @@ pub(super) fn fetch(
 ) -> Result<(), CopyError> {
     let mut failure = String::new();
     for repository in &blob.repositories {
-        let fetched = write_atomically(disk, to, OpenMode::CreateNew, |file| {
-            let (mut hasher, mut at) = (Hasher::new(blob.digest.algorithm()), 0);
+        let fetched = write_atomically(disk, direct_io, to, OpenMode::CreateNew, |file| {
+            let mut hasher = Hasher::new(blob.digest.algorithm());
             let sent = node.send_blob(repository, &blob.digest, &mut |piece| {
-                write_all_at(file, piece, at)?;
+                file.write(piece)?;
                 hasher.update(piece);
-                at += piece.len() as u64;
                 progress(piece.len() as u64);
                 Ok(())
             })?;

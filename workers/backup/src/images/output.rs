@@ -7,11 +7,14 @@ use std::sync::Arc;
 use dockless_oci::Digest;
 use dockless_oci::layout::{INDEX_FILE, Layout};
 use dockless_runtime::Disk;
-use dockless_runtime::disk::{DiskFile, OpenMode, read_file, write_all_at, write_file_durable};
+use dockless_runtime::disk::{
+    BulkWriter, DirectIo, DiskFile, OpenMode, read_file, write_all_at, write_file_durable,
+};
 use dockless_tar::{END_BYTES, file_header};
 
 use super::layout::{INDEX_BYTES_MAX, NamedImage};
 use super::slice::{FileSlice, digest_of};
+use crate::DIRECT_RATE_MIN;
 use crate::error::Error;
 
 /// The suffix of unfinished files.
@@ -22,6 +25,7 @@ const BLOCK_BYTES: u64 = dockless_tar::BLOCK_BYTES as u64;
 /// An image layout that is being written.
 pub struct Output {
     disk: Arc<dyn Disk>,
+    direct_io: Arc<DirectIo>,
     path: PathBuf,
     /// The archive and its current length; `None` for a directory.
     archive: Option<(Arc<dyn DiskFile>, u64)>,
@@ -32,7 +36,7 @@ pub struct Output {
 /// A file that is being written.
 pub struct NewFile {
     file: Arc<dyn DiskFile>,
-    at: u64,
+    writer: BulkWriter,
     /// The temporary and the final path, if it is written into a directory.
     names: Option<(PathBuf, PathBuf)>,
 }
@@ -47,7 +51,9 @@ impl Output {
     /// Creates an archive if the name ends with `.tar`, otherwise a directory.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, Error> {
         let failed = |error: io::Error| Error::failed(format!("cannot write `{}`: {error}", path.display()));
-        let mut output = Self { path: path.to_owned(), archive: None, layout: Layout::default(), disk };
+        let direct_io = DirectIo::new(DIRECT_RATE_MIN);
+        let mut output =
+            Self { path: path.to_owned(), archive: None, layout: Layout::default(), disk, direct_io };
         if path.extension().is_some_and(|extension| extension == "tar") {
             let unfinished = with_suffix(path);
             remove(&*output.disk, &unfinished).map_err(failed)?;
@@ -107,7 +113,11 @@ impl Output {
         if let Some((file, length)) = &mut self.archive {
             let at = *length + BLOCK_BYTES;
             add_header(&**file, length, name, size)?;
-            return Ok(NewFile { file: file.clone(), at, names: None });
+            return Ok(NewFile {
+                file: file.clone(),
+                writer: self.direct_io.writer(file.clone(), at),
+                names: None,
+            });
         }
         self.begin_unsized(name)
     }
@@ -132,7 +142,8 @@ impl Output {
     /// Starts a file whose size is not known yet. [`Output::end_unsized`] or [`Output::abandon`] must come next.
     pub fn begin_unsized(&mut self, name: &str) -> io::Result<NewFile> {
         if let Some((file, length)) = &self.archive {
-            return Ok(NewFile { file: file.clone(), at: length + BLOCK_BYTES, names: None });
+            let writer = self.direct_io.writer(file.clone(), length + BLOCK_BYTES);
+            return Ok(NewFile { file: file.clone(), writer, names: None });
         }
         let path = self.path.join(name);
         if let Some(folder) = path.parent() {
@@ -141,13 +152,14 @@ impl Output {
         let unfinished = with_suffix(&path);
         remove(&*self.disk, &unfinished)?;
         let file = self.disk.open(&unfinished, OpenMode::CreateNew)?;
-        Ok(NewFile { file, at: 0, names: Some((unfinished, path)) })
+        Ok(NewFile { writer: self.direct_io.writer(file.clone(), 0), file, names: Some((unfinished, path)) })
     }
 
     /// Finishes a file from [`Output::begin_unsized`], which replaces one of the same name.
-    pub fn end_unsized(&mut self, name: &str, file: &NewFile) -> io::Result<()> {
-        let Some((archive, length)) = &mut self.archive else { return self.end(file) };
-        let size = file.at - *length - BLOCK_BYTES;
+    pub fn end_unsized(&mut self, name: &str, file: &mut NewFile) -> io::Result<()> {
+        self.end(file)?;
+        let Some((archive, length)) = &mut self.archive else { return Ok(()) };
+        let size = file.writer.position() - *length - BLOCK_BYTES;
         add_header(&**archive, length, name, size)
     }
 
@@ -160,7 +172,8 @@ impl Output {
     }
 
     /// Finishes a file.
-    fn end(&self, file: &NewFile) -> io::Result<()> {
+    fn end(&self, file: &mut NewFile) -> io::Result<()> {
+        file.writer.flush()?;
         if let Some((unfinished, path)) = &file.names {
             file.file.sync_data()?;
             self.disk.rename(unfinished, path)?;
@@ -175,7 +188,7 @@ impl Output {
         }
         let mut file = self.begin(name, bytes.len() as u64)?;
         file.write(bytes)?;
-        self.end(&file)
+        self.end(&mut file)
     }
 
     /// Writes the index and makes everything durable.
@@ -207,9 +220,7 @@ impl Drop for Output {
 impl NewFile {
     /// Writes the next bytes.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        write_all_at(&*self.file, bytes, self.at)?;
-        self.at += bytes.len() as u64;
-        Ok(())
+        self.writer.write(bytes)
     }
 }
 

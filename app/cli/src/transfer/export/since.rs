@@ -204,7 +204,9 @@ impl Earlier {
             file.write(&base.line().map_err(failed)?).map_err(failed)?;
             let write = |window: &[u8]| file.write(window).map_err(failed);
             match write_delta(client, blob, base, layer.size, delivered.as_ref(), write).await? {
-                Some(bytes) => return output.end_unsized(&name, &file).map(|()| Some(bytes)).map_err(failed),
+                Some(bytes) => {
+                    return output.end_unsized(&name, &mut file).map(|()| Some(bytes)).map_err(failed);
+                }
                 None => output.abandon(&file).map_err(failed)?,
             }
         }

@@ -142,7 +142,7 @@ impl CopyTarget for LayoutFiles {
             output.abandon(&file).map_err(failed)?;
             return Err(error);
         }
-        output.end_unsized(&name, &file).map_err(failed)?;
+        output.end_unsized(&name, &mut file).map_err(failed)?;
         digests.insert(upload.digest.clone());
         Ok(())
     }

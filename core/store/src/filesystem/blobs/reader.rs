@@ -4,14 +4,16 @@
 //! the pieces). The result holds as long as the file keeps its identity: its inode, size and change time.
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use dockless_runtime::{Stat, async_trait};
 
+use super::direct_reader::DirectReader;
 use super::files::BlobFiles;
 use super::open_file::{OpenFile, ReadResult, Verification};
 use crate::blob::{BlobRead, Sent};
@@ -29,6 +31,7 @@ struct Inner {
     files: Arc<BlobFiles>,
     file: Arc<OpenFile>,
     hashed: Mutex<Option<HashedRead>>,
+    direct: OnceLock<DirectReader>,
     /// Whether this reader ignores earlier verifications. It then returns no byte before it is verified.
     verifies_anew: bool,
 }
@@ -42,18 +45,42 @@ struct HashedRead {
 
 impl Reader {
     pub(crate) fn new(files: Arc<BlobFiles>, file: Arc<OpenFile>) -> Self {
-        Self(Arc::new(Inner { files, file, hashed: Mutex::default(), verifies_anew: false }))
+        Self::with(files, file, false)
+    }
+
+    fn with(files: Arc<BlobFiles>, file: Arc<OpenFile>, verifies_anew: bool) -> Self {
+        Self(Arc::new(Inner {
+            files,
+            file,
+            hashed: Mutex::default(),
+            direct: OnceLock::new(),
+            verifies_anew,
+        }))
+    }
+
+    fn direct_at(&self, offset: u64) -> Option<&DirectReader> {
+        self.0.direct.get().filter(|direct| direct.covers(offset))
     }
 }
 
 #[async_trait]
 impl BlobRead for Reader {
     fn try_read(&self, offset: u64, max: usize) -> Option<Result<Bytes, StoreError>> {
-        self.0.file.read_cached(offset, max).map(Ok)
+        match self.direct_at(offset) {
+            Some(direct) => direct.try_read(offset, max).map(Ok),
+            None => self.0.file.read_cached(offset, max).map(Ok),
+        }
+    }
+
+    fn will_read(&self, range: Range<u64>) {
+        if let Some(direct) = DirectReader::new(self.0.files.context(), &self.0.file, range) {
+            self.0.direct.get_or_init(|| direct);
+        }
     }
 
     fn sendable(&self, offset: u64, max: usize) -> usize {
-        self.0.file.sendable(offset, max)
+        // Looking into the page cache would make the kernel read ahead.
+        if self.direct_at(offset).is_some() { 0 } else { self.0.file.sendable(offset, max) }
     }
 
     fn try_send(&self, socket: BorrowedFd<'_>, offset: u64, max: usize) -> io::Result<Option<Sent>> {
@@ -65,12 +92,15 @@ impl BlobRead for Reader {
     }
 
     fn verifying_anew(&self) -> Option<Arc<dyn BlobRead>> {
-        let files = self.0.files.clone();
-        let file = Arc::new(self.0.file.unverified());
-        Some(Arc::new(Self(Arc::new(Inner { files, file, hashed: Mutex::default(), verifies_anew: true }))))
+        Some(Arc::new(Self::with(self.0.files.clone(), Arc::new(self.0.file.unverified()), true)))
     }
 
     async fn read(&self, offset: u64, max: usize) -> Result<Bytes, StoreError> {
+        if let Some(direct) = self.direct_at(offset)
+            && let Some(bytes) = direct.read(offset, max).await
+        {
+            return Ok(bytes);
+        }
         let inner = self.0.clone();
         let runtime = &self.0.files.context().runtime;
         // Only one reader verifies; the other readers wait without blocking a thread.

@@ -26,8 +26,11 @@ struct Told {
 }
 
 async fn open_store(runtime: Runtime) -> Arc<FilesystemStore> {
-    let pace =
-        Pace { durable_every_bytes: WRITE_BYTES as u64 + SHORT_BYTES, record_every_bytes: SHORT_BYTES };
+    let pace = Pace {
+        durable_every_bytes: WRITE_BYTES as u64 + SHORT_BYTES,
+        record_every_bytes: SHORT_BYTES,
+        ..Pace::default()
+    };
     FilesystemStore::open_at(runtime, PathBuf::from(ROOT), WIDE, pace).await.unwrap()
 }
 

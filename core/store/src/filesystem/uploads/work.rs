@@ -10,8 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dockless_oci::digest::{Algorithm, Digest, Hasher};
 use dockless_runtime::disk::{remove_tree, write_all_vectored_at};
-use dockless_runtime::{DiskFile, OpenMode};
+use dockless_runtime::{DiskFile, OpenMode, SideJob};
 
+use super::early_sync::EarlySync;
 use super::live_status::LiveStatus;
 use super::marks::Marks;
 use super::state_file::{self, SlotContents};
@@ -20,11 +21,14 @@ use crate::error::StoreError;
 use crate::filesystem::context::Context;
 use crate::filesystem::reading::each_chunk;
 use crate::progress::RunningHashes;
-use crate::upload::UploadId;
+use crate::upload::{NextUse, UploadId};
 
 /// The maximum number of bytes that one blocking job writes and hashes. This takes only a few milliseconds, so a writer
 /// soon notices when another request has taken over the upload.
 pub(crate) const WRITE_BYTES: usize = 1 << 20;
+
+/// Fewer bytes are hashed after they were written, because a second thread would cost more than it saves.
+const SIDE_JOB_BYTES_MIN: u64 = 512 << 10;
 
 /// Whether a record of an upload's progress survives a power failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,6 +47,7 @@ pub(crate) struct Work {
     pub(crate) unsaved_states: Vec<[u8; STATE_BYTES]>,
     /// Open while a request writes, so that idle uploads use no file descriptor.
     data: Option<Arc<dyn DiskFile>>,
+    early_sync: EarlySync,
     /// The verified digest, while the upload is sealed.
     sealed: Option<Digest>,
     /// See [`NewUpload::resumable`](crate::NewUpload::resumable).
@@ -53,7 +58,17 @@ pub(crate) struct Work {
 
 impl Work {
     pub(crate) fn new(progress: RunningHashes, marks: Marks, unsaved_states: Vec<[u8; STATE_BYTES]>) -> Self {
-        Self { progress, marks, unsaved_states, data: None, sealed: None, resumable: true, failed: None }
+        let early_sync = EarlySync::default();
+        Self {
+            progress,
+            marks,
+            unsaved_states,
+            data: None,
+            early_sync,
+            sealed: None,
+            resumable: true,
+            failed: None,
+        }
     }
 
     /// Bytes received so far.
@@ -96,10 +111,11 @@ impl Work {
         context: &Context,
         live_status: &LiveStatus,
         bytes: &[Bytes],
+        next_use: NextUse,
         is_last: bool,
     ) -> Result<(), StoreError> {
         let appended = self
-            .write(context, live_status, bytes)
+            .write(context, live_status, bytes, next_use)
             .and_then(|()| self.record_if_due(context, live_status, is_last));
         if is_last || appended.is_err() {
             self.data = None;
@@ -112,6 +128,7 @@ impl Work {
         context: &Context,
         live_status: &LiveStatus,
         bytes: &[Bytes],
+        next_use: NextUse,
     ) -> Result<(), StoreError> {
         if bytes.is_empty() {
             return Ok(());
@@ -119,13 +136,22 @@ impl Work {
         let length: u64 = bytes.iter().map(|bytes| bytes.len() as u64).sum();
         let data = self.data(context, live_status)?;
         let offset = self.offset();
-        let mut pieces: Vec<IoSlice<'_>> = bytes.iter().map(|bytes| IoSlice::new(bytes)).collect();
-        write_all_vectored_at(&*data, &mut pieces, offset)
-            .map_err(|error| self.write_failed(context, live_status, error))?;
-        // Hashed only after everything was written, so that a failed write does not change the state of the upload.
-        let Self { progress, unsaved_states, .. } = self;
-        bytes.iter().for_each(|bytes| progress.update(bytes, |state| unsaved_states.push(state)));
-        assert_eq!(progress.length(), offset + length, "what was hashed is what was written");
+        let write = write_job(context, data.clone(), bytes.to_vec(), offset, next_use);
+        let (written, hashed) = if length < SIDE_JOB_BYTES_MIN {
+            (write(), self.progress.hash_ahead(bytes))
+        } else {
+            let writing = SideJob::start(&context.runtime, "write an upload", write);
+            let hashed = self.progress.hash_ahead(bytes);
+            (writing.join().unwrap_or_else(|lost| Err(io::Error::other(lost))), hashed)
+        };
+        written.map_err(|error| self.write_failed(context, live_status, error))?;
+        if next_use != NextUse::Discarded {
+            let synced = self.early_sync.wrote(context, live_status.id(), &data, length);
+            synced.map_err(|error| self.fail(context, live_status, error))?;
+        }
+        // Accepted only after everything was written, so that a failed write does not change the state of the upload.
+        self.unsaved_states.extend(self.progress.accept(hashed));
+        assert_eq!(self.offset(), offset + length, "what was hashed is what was written");
         live_status.touch(offset + length, context.runtime.clock.unix_ms());
         Ok(())
     }
@@ -215,7 +241,8 @@ impl Work {
         live_status: &LiveStatus,
         data: &dyn DiskFile,
     ) -> Result<(), StoreError> {
-        data.sync_data().map_err(|error| self.fail(context, live_status, error))
+        let synced = self.early_sync.finish().and_then(|()| data.sync_data());
+        synced.map_err(|error| self.fail(context, live_status, error))
     }
 
     /// Records the progress of the upload in its state file.
@@ -284,6 +311,26 @@ impl Work {
         // Ignore errors here, because cancelling the upload retries the removal and reports them.
         let _ = remove_files(context, live_status);
         error
+    }
+}
+
+/// The job that writes `parts` at `offset`. Bytes that clients are about to read go to the page cache.
+fn write_job(
+    context: &Context,
+    data: Arc<dyn DiskFile>,
+    parts: Vec<Bytes>,
+    offset: u64,
+    next_use: NextUse,
+) -> impl FnOnce() -> io::Result<()> + Send + 'static {
+    let direct_io = context.direct_io.clone();
+    move || {
+        let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        if next_use != NextUse::Stored {
+            return write_all_vectored_at(&*data, &mut slices, offset);
+        }
+        let mut writer = direct_io.writer(data, offset);
+        writer.write_vectored(&mut slices)?;
+        writer.flush()
     }
 }
 

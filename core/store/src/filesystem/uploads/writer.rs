@@ -12,7 +12,7 @@ use super::session::Session;
 use super::work::WRITE_BYTES;
 use crate::error::StoreError;
 use crate::filesystem::context::Context;
-use crate::upload::UploadWriter;
+use crate::upload::{NextUse, UploadWriter};
 
 /// Pieces shorter than this are copied into one buffer. Otherwise a slow client could cause millions of writes, and
 /// each tiny piece would keep a large receive buffer alive.
@@ -32,6 +32,7 @@ pub(crate) struct FilesystemWriter {
     /// The upload's generation when this writer began. When another request takes over the upload, the generation grows
     /// and this writer is *fenced*: its writes fail.
     generation: u64,
+    next_use: NextUse,
     /// Bytes received so far.
     offset: u64,
     /// The buffered bytes that no job has taken yet.
@@ -58,6 +59,7 @@ impl FilesystemWriter {
             context,
             session,
             generation,
+            next_use: NextUse::default(),
             offset,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
@@ -123,6 +125,7 @@ impl FilesystemWriter {
         let context = self.context.clone();
         let session = self.session.clone();
         let generation = self.generation;
+        let next_use = self.next_use;
         let work = move || {
             let allocation = allocation.or_else(|| context.try_allocate(length).ok());
             let result = if session.live_status.is_fenced(generation) {
@@ -132,7 +135,7 @@ impl FilesystemWriter {
             } else {
                 session
                     .work(&context, &mut stage)
-                    .and_then(|work| work.append(&context, &session.live_status, &batch, is_last))
+                    .and_then(|work| work.append(&context, &session.live_status, &batch, next_use, is_last))
                     .map(|()| JobOutcome::Written)
             };
             drop(allocation);
@@ -183,6 +186,10 @@ impl FilesystemWriter {
 
 #[async_trait]
 impl UploadWriter for FilesystemWriter {
+    fn expect(&mut self, next_use: NextUse) {
+        self.next_use = next_use;
+    }
+
     async fn write(&mut self, bytes: Bytes) -> Result<(), StoreError> {
         self.check()?;
         let limit = self.context.settings.upload_bytes_max;
