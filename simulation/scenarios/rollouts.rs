@@ -144,3 +144,29 @@ fn a_layer_that_is_fetched_ahead_stays_in_a_slow_chain() {
         assert!(sent_directly < 1_000_000, "{sent_directly} bytes did not travel in pieces");
     });
 }
+
+#[test]
+fn a_long_chain_passes_pieces_on_while_they_arrive() {
+    const MEMBERS: usize = 14;
+    const PIECES: usize = 8;
+    const PIECE_BYTES: usize = 256 << 10;
+    /// For the lookups and the ticket, and for the first node, which receives several pieces at once.
+    const SETUP_SECONDS: f64 = 3.0;
+    // A piece takes a second on each link.
+    play(Setup { bytes_per_second: PIECE_BYTES as u32, ..swarm(MEMBERS, 1) }, "", async |scene| {
+        let image = ImageBuilder::new(1).layers(1, PIECES * PIECE_BYTES).build();
+        let image = scene.begin_rollout_of(image, 0).await;
+        let layer = &image.layers[0];
+        let began = scene.group.world.clock.monotonic();
+        let pull = async |member: usize| {
+            scene.get(member, &format!("/v2/{APP}/manifests/v1")).await.expect(200);
+            let response = scene.get(member, &format!("/v2/{APP}/blobs/{}", layer.digest)).await;
+            assert!(response.expect(200).body == layer.bytes);
+        };
+        join_all((READER..MEMBERS).map(pull)).await;
+        let seconds = (scene.group.world.clock.monotonic() - began).as_secs_f64();
+        // Whole pieces would add a second at each of 12 hops. Three hops do, and nine add a sixteenth.
+        let limit = PIECES as f64 + 3.0 + 9.0 / 16.0 + SETUP_SECONDS;
+        assert!(seconds < limit, "{seconds:.1} s");
+    });
+}

@@ -16,6 +16,7 @@ mod file;
 mod first;
 mod guests;
 mod head;
+mod incoming;
 mod interrupted;
 mod link;
 mod precedence;

@@ -10,6 +10,7 @@ mod receive;
 mod request;
 mod review;
 mod send;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,8 @@ use fastrand::Rng;
 use self::follow::{BlobOrigin, Supply};
 use self::review::Wait;
 pub use self::send::Urgency;
+#[cfg(test)]
+pub(crate) use self::stream::EARLIER_NODES_MIN;
 use crate::piece_set::PieceSet;
 use crate::place::{Place, Role};
 use crate::traffic::{Flow, Room};
@@ -69,6 +72,8 @@ pub struct Exchange<P> {
     is_source: bool,
     /// The pieces that are being received, and from whom.
     arriving: BTreeMap<usize, P>,
+    /// The latest piece that may be passed on while it arrives. See [`Exchange::streamed`].
+    streamed: Option<usize>,
     neighbours: BTreeMap<P, Neighbour>,
     /// The neighbour that is asked for each piece. `None` means that all neighbours are asked.
     asked: Vec<Option<P>>,
@@ -173,6 +178,7 @@ impl<P: Copy + Ord> Exchange<P> {
             is_source: have.count() == pieces,
             have,
             arriving: BTreeMap::new(),
+            streamed: None,
             neighbours: BTreeMap::new(),
             asked: vec![None; pieces],
             asks_all: false,

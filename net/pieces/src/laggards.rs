@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::message::BLOCK_BYTES_MAX;
+
 /// The number of transfers whose durations are kept.
 const SAMPLES_MAX: usize = 32;
 /// The minimum number of transfers for an estimate of the usual duration.
@@ -17,6 +19,12 @@ const OVERDUE_FACTOR: u32 = 4;
 
 /// No piece is overdue before this time, which covers the retransmission of lost packets.
 const OVERDUE_MIN: Duration = Duration::from_millis(1_500);
+
+/// Links are fast if [`PIECE_BYTES_MIN`] take at most this long, as at 35 Mbit/s.
+const FAST_PIECE_MAX: Duration = Duration::from_millis(60);
+
+/// The size of a streamed block on other links: with its headers, it fills one TLS record.
+const SMALL_BLOCK_BYTES: usize = (16 << 10) - 64;
 
 /// How long a node counts as lagging, unless it sends a piece in time. Then it gets another chance.
 const LAGS_FOR: Duration = Duration::from_secs(30);
@@ -51,6 +59,25 @@ impl<P: Copy + Ord> Laggards<P> {
     /// The time after which a piece of this size is overdue; `None` until some pieces were transferred.
     #[must_use]
     pub fn patience(&self, piece_bytes: u64) -> Option<Duration> {
+        Some((self.usual(piece_bytes)? * OVERDUE_FACTOR).max(OVERDUE_MIN))
+    }
+
+    /// The time after which a node gives up streaming a piece of this size, well before the receiver finds it overdue.
+    #[must_use]
+    pub fn streaming_limit(&self, piece_bytes: u64) -> Option<Duration> {
+        Some(self.patience(piece_bytes)? / 2)
+    }
+
+    /// The size of the blocks in which a piece is streamed. Each hop adds the time of one, so they are small unless the
+    /// links are known to be fast. There, small ones would cost too much CPU time.
+    #[must_use]
+    pub fn streamed_block_bytes(&self) -> usize {
+        let is_fast = self.usual(PIECE_BYTES_MIN).is_some_and(|usual| usual <= FAST_PIECE_MAX);
+        if is_fast { BLOCK_BYTES_MAX } else { SMALL_BLOCK_BYTES }
+    }
+
+    /// The usual transfer time of a piece of this size.
+    fn usual(&self, piece_bytes: u64) -> Option<Duration> {
         let mut samples: Vec<u128> = self.samples.iter().copied().collect();
         samples.sort_unstable();
         if samples.len() < SAMPLES_MIN {
@@ -58,7 +85,7 @@ impl<P: Copy + Ord> Laggards<P> {
         }
         let usual = samples.get(samples.len() * 3 / 4)?;
         let usual = usual * u128::from(piece_bytes.max(PIECE_BYTES_MIN)) / u128::from(PIECE_BYTES_MIN);
-        Some((Duration::from_nanos(u64::try_from(usual).ok()?) * OVERDUE_FACTOR).max(OVERDUE_MIN))
+        Some(Duration::from_nanos(u64::try_from(usual).ok()?))
     }
 
     /// Records the duration of a piece's transfer, in either direction.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use crate::exchange::EARLIER_NODES_MIN;
 use crate::{Chain, Due, Exchange, Laggards, PieceSet, Place, Queue, Role, Slots, Status, Survey, Traffic};
 
 /// The number of neighbours that each node connects to.
@@ -125,6 +126,8 @@ enum Event {
         version: u32,
     },
     Received(usize),
+    /// The sender has given up a streamed piece.
+    Stopped(usize),
     Confirmed(usize),
 }
 
@@ -143,12 +146,14 @@ struct Transfer {
     active: bool,
     /// Whether the receiver has the piece, or receives it from another node. The sender learns that later.
     refused: bool,
+    /// The end of a streamed piece, which is sent once the sender has all of it. It is not a part of `left`.
+    held_back: f64,
 }
 
 impl Transfer {
     /// How much of it has arrived and counts.
     fn progress(&self, now: f64) -> f64 {
-        let left = self.left - (now - self.since) * self.rate;
+        let left = (self.left - (now - self.since) * self.rate).max(0.0) + self.held_back;
         if self.refused { 0.0 } else { (self.length - left).clamp(0.0, self.length) }
     }
 }
@@ -288,6 +293,19 @@ impl Network {
         let slowest = self.rates.iter().copied().fold(1.0, f64::min);
         let uploads = 1.0 + self.rates.iter().sum::<f64>();
         (pieces / slowest).max(nodes * pieces / uploads) + nodes.log2().floor()
+    }
+
+    /// How much longer than one transfer the last node of a chain from tickets may need, in pieces.
+    fn delay_of_chain(&self) -> f64 {
+        let nodes = self.rates.len() as f64;
+        let mut laggards = Laggards::<usize>::default();
+        (0..8).for_each(|_| laggards.transferred((PIECE_MB * 1e6) as u64, self.piece_time));
+        let block = laggards.streamed_block_bytes() as f64 / 1e6 / PIECE_MB;
+        // The first nodes pass on whole pieces, the others blocks, and the last nothing.
+        let whole = EARLIER_NODES_MIN as f64;
+        let hops = whole + (nodes - whole - 1.0) * block + nodes * self.latency;
+        // The ticket, the greetings and the first request take up to six round trips, and a node may be one piece late.
+        hops + 12.0 * self.latency + 1.0
     }
 
     fn run(&self, seed: u64) -> Outcome {
@@ -541,21 +559,32 @@ impl Run {
                     self.deliver(to, from, Event::Refused(transfer));
                 }
                 self.tell_due(layer, to);
+                if self.nodes[to].exchanges[layer].streamed().is_some() {
+                    self.send_from(to);
+                }
+            }
+            Event::Stopped(transfer) => {
+                let Transfer { layer, to, piece, refused, .. } = self.transfers[transfer];
+                if !refused {
+                    self.nodes[to].exchanges[layer].failed(piece);
+                    self.tell_due(layer, to);
+                }
             }
             Event::Refused(transfer) => {
                 let Transfer { layer, from, to, piece, active, .. } = self.transfers[transfer];
                 self.nodes[from].exchanges[layer].declined(to);
                 self.nodes[from].exchanges[layer].confirmed(to, piece);
                 if active {
-                    let Transfer { left, rate, since, .. } = &mut self.transfers[transfer];
+                    let Transfer { left, rate, since, held_back, .. } = &mut self.transfers[transfer];
+                    *held_back = 0.0;
                     *left = left.min((self.now - *since) * *rate + BUFFERED);
                     self.share(from, to);
                 }
                 self.send_from(from);
             }
             Event::Ended { transfer, version } => {
-                let Transfer { from, to, version: current, active, .. } = self.transfers[transfer];
-                if active && version == current {
+                let Transfer { from, to, version: current, active, held_back, .. } = self.transfers[transfer];
+                if active && version == current && held_back == 0.0 {
                     self.transfers[transfer].active = false;
                     self.deliver(from, to, Event::Received(transfer));
                     self.release(transfer);
@@ -572,6 +601,7 @@ impl Run {
                 let (bytes, took) = self.measure(transfer);
                 self.nodes[to].laggards.received(now, from, bytes, took);
                 self.nodes[to].exchanges[layer].arrived(piece);
+                self.send_held_back(to, layer, piece);
                 if self.nodes[to].chain.role() == Role::Unplaced {
                     self.update_chain(to);
                 }
@@ -593,8 +623,41 @@ impl Run {
         }
     }
 
+    /// Lets a node send the end of a piece that it has streamed.
+    fn send_held_back(&mut self, node: usize, layer: usize, piece: usize) {
+        for transfer in self.nodes[node].sending.clone() {
+            let sent = &mut self.transfers[transfer];
+            if (sent.layer, sent.piece) == (layer, piece) && sent.held_back > 0.0 {
+                let unsent = (sent.left - (self.now - sent.since) * sent.rate).max(0.0);
+                sent.left = unsent + std::mem::take(&mut sent.held_back);
+                sent.since = self.now;
+                let to = sent.to;
+                self.share(node, to);
+            }
+        }
+    }
+
+    /// Lets a node give up the streamed pieces that it gets too slowly, or not at all.
+    fn stop_slow_streams(&mut self, node: usize) {
+        for transfer in self.nodes[node].sending.clone() {
+            let Transfer { layer, to, piece, held_back, .. } = self.transfers[transfer];
+            if held_back == 0.0 {
+                continue;
+            }
+            let (bytes, took) = self.measure(transfer);
+            let Node { exchanges, laggards, .. } = &mut self.nodes[node];
+            let is_slow = laggards.streaming_limit(bytes).is_some_and(|limit| took >= limit);
+            if is_slow || exchanges[layer].status().lacks.contains(piece) {
+                exchanges[layer].stop_streaming(piece);
+                self.end(transfer);
+                self.deliver(node, to, Event::Stopped(transfer));
+            }
+        }
+    }
+
     /// Lets a node find the neighbours that lag or are silent.
     fn review(&mut self, node: usize) {
+        self.stop_slow_streams(node);
         let now = self.clock();
         let mut awaited = BTreeSet::new();
         let Node { exchanges, laggards, open, .. } = &mut self.nodes[node];
@@ -756,7 +819,10 @@ impl Run {
             let transfer = self.transfers.len();
             let length = (self.network.layers[layer] - piece as f64).min(1.0);
             let pause = self.network.pauses > 0 && self.random.u32(0..self.network.pauses) == 0;
-            let left = if pause { length + 1.0 } else { length };
+            let Node { exchanges, laggards, .. } = &self.nodes[from];
+            let block = (laggards.streamed_block_bytes() as f64 / 1e6 / PIECE_MB).min(length);
+            let held_back = if exchanges[layer].have().contains(piece) { 0.0 } else { block };
+            let left = if pause { length + 1.0 } else { length } - held_back;
             let rate = 1.0;
             let since = self.now;
             let version = 0;
@@ -775,6 +841,7 @@ impl Run {
                 version,
                 active,
                 refused,
+                held_back,
             });
             self.nodes[from].sending.push(transfer);
             self.nodes[from].slots.began();
@@ -857,21 +924,10 @@ fn worst(network: &Network, seeds: u64) -> (f64, f64) {
 }
 
 #[test]
-fn all_nodes_finish_soon_after_the_minimum_time() {
-    for (nodes, pieces, seeds, ratio_max, copies_max) in [
-        (8, 64, 5, 1.1, 1.01),
-        (16, 128, 5, 1.12, 1.01),
-        // Each hop of the chain adds the time of one piece.
-        (32, 64, 5, 1.42, 1.01),
-        // The first copy of each piece needs ten steps to reach all nodes.
-        (1_000, 64, 1, 1.5, 1.4),
-    ] {
-        let (ratio, copies) = worst(&Network::equal(nodes, pieces), seeds);
-        assert!(
-            ratio < ratio_max && copies < copies_max,
-            "{nodes} nodes, {pieces} pieces: {ratio:.2} times the minimum, {copies:.2} copies"
-        );
-    }
+fn a_thousand_nodes_finish_soon_after_the_minimum_time() {
+    // Most get no ticket, and the first copy of each piece needs ten steps to reach them all.
+    let (ratio, copies) = worst(&Network::equal(1_000, 64), 1);
+    assert!(ratio < 1.5 && copies < 1.4, "{ratio:.2} times the minimum, {copies:.2} copies");
 }
 
 #[test]
@@ -956,13 +1012,22 @@ fn without_a_chain_the_benchmark_takes_as_long_as_on_real_links() {
 }
 
 #[test]
-fn a_chain_keeps_the_links_full() {
-    for (nodes, time_max, copies_max) in
-        [(4, 1.05, 1.01), (16, 1.07, 1.01), (32, 1.12, 1.01), (64, 1.22, 1.01)]
-    {
-        let (time, copies) = worst(&Network::of_benchmark(nodes), 1);
-        assert!(time < time_max && copies < copies_max, "{nodes} nodes: {time:.2}, {copies:.2} copies");
+fn a_chain_takes_one_transfer_and_the_delays_of_its_hops() {
+    let single = [(8, 64), (16, 128), (32, 64)].map(|(nodes, pieces)| (Network::equal(nodes, pieces), 5));
+    let layered = [16, 32, 64].map(|nodes| (Network::of_benchmark(nodes), 1));
+    for (network, seeds) in single.into_iter().chain(layered) {
+        let limit = 1.0 + network.delay_of_chain() / network.size();
+        for run in (0..seeds).map(|seed| network.run(seed)) {
+            let is_in_time = run.times.iter().all(|time| *time < limit);
+            assert!(run.unfinished == 0 && is_in_time && run.copies < 1.01, "limit {limit:.3}: {run:?}");
+        }
     }
+}
+
+#[test]
+fn a_short_chain_without_tickets_keeps_the_links_full() {
+    let (time, copies) = worst(&Network::of_benchmark(4), 1);
+    assert!(time < 1.05 && copies < 1.01, "{time:.2}, {copies:.2} copies");
 }
 
 #[test]

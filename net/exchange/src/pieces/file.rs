@@ -3,14 +3,14 @@
 //! Each piece is verified before it is written, so the store can take over the complete file without hashing it again.
 //! That is safe only if no other program has changed the file, so each write first checks the file's metadata.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use dockless_oci::Digest;
-use dockless_runtime::disk::write_all_at;
+use dockless_runtime::disk::write_all_vectored_at;
 use dockless_runtime::{DiskFile, OpenMode, Priority, Runtime, Stat};
 use dockless_store::{BlobRead, UploadReader, piece_bytes};
 use parking_lot::Mutex;
@@ -83,16 +83,18 @@ impl PieceFile {
     }
 
     /// Writes a verified piece, unless the file is sealed. Blocks the thread.
-    pub(super) fn write(&self, piece: usize, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn write(&self, piece: usize, blocks: &[Bytes]) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.is_sealed {
             return Ok(());
         }
-        let _allocation = self.runtime.budget.try_allocate(Priority::Push, bytes.len() as u64)?;
+        let length = blocks.iter().map(|block| block.len() as u64).sum();
+        let _allocation = self.runtime.budget.try_allocate(Priority::Push, length)?;
         // Take the expected metadata out, so that the field stays `None` if one of the next steps fails.
         let expected_stat = state.expected_stat.take();
         let is_unchanged = expected_stat == Some(self.file.stat()?);
-        write_all_at(&*self.file, bytes, piece as u64 * self.piece_bytes)?;
+        let mut slices = Vec::from_iter(blocks.iter().map(|block| IoSlice::new(block)));
+        write_all_vectored_at(&*self.file, &mut slices, piece as u64 * self.piece_bytes)?;
         let new_stat = self.file.stat()?;
         state.expected_stat = is_unchanged.then_some(new_stat);
         Ok(())
@@ -137,6 +139,7 @@ impl Drop for PieceFile {
 
 #[cfg(test)]
 mod tests {
+    use dockless_runtime::disk::write_all_at;
     use dockless_runtime::simulation::Simulation;
 
     use super::*;
@@ -149,14 +152,14 @@ mod tests {
             let digest = Digest::sha256(b"blob");
             let opened = PieceFile::open(&runtime, PathBuf::from("pieces"), &digest, 1 << 20);
             let (file, _) = simulation.block_on(opened).unwrap();
-            file.write(0, b"first").unwrap();
+            file.write(0, &["first".into()]).unwrap();
             if is_changed {
                 let other = runtime.disk.open(file.path(), OpenMode::ReadWrite).unwrap();
                 write_all_at(&*other, b"F", 0).unwrap();
             }
-            (1..3).for_each(|piece| file.write(piece, b"more").unwrap());
+            (1..3).for_each(|piece| file.write(piece, &["more".into()]).unwrap());
             let sealed = file.seal();
-            file.write(3, b"late").unwrap();
+            file.write(3, &["late".into()]).unwrap();
             assert_eq!(sealed, runtime.disk.stat(file.path()).ok().filter(|_| !is_changed));
             assert_eq!(file.seal(), None, "a second download copies it");
         }

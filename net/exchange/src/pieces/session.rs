@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dockless_meta::NodeId;
 use dockless_pieces::{BLOCK_BYTES_MAX, Control, HEADER_BYTES, Message, Role};
 use dockless_runtime::timeout;
@@ -18,11 +18,19 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::Pieces;
+use super::incoming::{IncomingPiece, PieceReader};
 use super::link::{Ends, Input, Output};
-use super::shared::{Command, Joined, SharedBlob};
+use super::shared::{Command, Joined, PieceSource, SharedBlob};
 
 /// How long a member may pause in the middle of a piece.
 const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// How long this node waits for the next block of a piece that it streams. Its own receiver waits for [`STALL_MAX`].
+const STREAM_STALL_MAX: Duration = Duration::from_secs(2);
+
+/// A member is excluded if it sends a piece in more blocks than this, because each takes memory. The largest piece has
+/// about 300 blocks of the smallest usual size.
+const BLOCKS_MAX: usize = 4_096;
 
 /// How long a member may take to confirm a piece after the last byte was written. The piece may still be in transit
 /// during that time.
@@ -60,7 +68,7 @@ struct Connection {
 #[derive(Default)]
 struct CurrentPiece {
     piece: Option<usize>,
-    /// Whether the other member has cancelled the piece.
+    /// Whether the other member has cancelled the piece, or this node has given it up.
     is_cancelled: bool,
 }
 
@@ -118,7 +126,7 @@ impl Connection {
     /// Handles the messages of the other member.
     async fn receive(&self, mut input: Input) -> Result<(), End> {
         let pieces = self.blob.pieces();
-        let mut arriving: Option<(usize, BytesMut)> = None;
+        let mut arriving: Option<IncomingPiece> = None;
         let mut wanted_bytes = 0;
         let mut unwanted_bytes = 0;
         let mut begun_at = Duration::ZERO;
@@ -145,18 +153,19 @@ impl Connection {
                 }
                 Message::List { first, states } => self.blob.on_list(&self.joined, first, states)?,
                 Message::Begin(piece) => {
-                    if let Some((unfinished, _)) = arriving.take() {
-                        self.blob.failed(&self.joined, unfinished);
+                    if let Some(unfinished) = arriving.take() {
+                        self.blob.failed(&self.joined, unfinished.piece);
                     }
-                    if self.blob.begun(&self.joined, piece)? {
-                        begun_at = self.now();
-                        arriving = Some((piece, BytesMut::with_capacity(self.blob.length_of(piece))));
-                    } else {
+                    begun_at = self.now();
+                    arriving = self.blob.begun(&self.joined, piece)?;
+                    if arriving.is_none() {
                         self.tell(Message::Cancel(piece));
+                    } else if self.blob.is_streaming() {
+                        self.pieces.send_more();
                     }
                 }
                 Message::Block(block) => {
-                    let Some((piece, bytes)) = &mut arriving else {
+                    let Some(incoming) = &mut arriving else {
                         // Blocks of a cancelled piece may be on their way.
                         unwanted_bytes += block.len();
                         if unwanted_bytes > wanted_bytes + self.blob.length_of(0) * UNWANTED_PIECES_MAX {
@@ -164,21 +173,20 @@ impl Connection {
                         }
                         continue;
                     };
-                    let (piece, length) = (*piece, self.blob.length_of(*piece));
-                    if bytes.len() + block.len() > length {
+                    let block_bytes = block.len() as u64;
+                    if !incoming.add(block) || incoming.blocks().len() > BLOCKS_MAX {
                         return Err(End::Misbehaved);
                     }
-                    bytes.extend_from_slice(&block);
-                    self.blob.arrived_bytes().fetch_add(block.len() as u64, Ordering::Relaxed);
-                    self.pieces.arrived.fetch_add(block.len() as u64, Ordering::Relaxed);
-                    if bytes.len() == length {
-                        let bytes = std::mem::take(bytes).freeze();
-                        arriving = None;
+                    self.blob.arrived_bytes().fetch_add(block_bytes, Ordering::Relaxed);
+                    self.pieces.arrived.fetch_add(block_bytes, Ordering::Relaxed);
+                    if let Some(incoming) = arriving.take_if(|incoming| incoming.is_complete()) {
+                        let piece = incoming.piece;
+                        let length = self.blob.length_of(piece);
                         self.tell(Message::Done(piece));
                         let now = self.now();
                         let took = now - begun_at;
                         self.pieces.laggards.lock().received(now, self.joined.node, length as u64, took);
-                        if !self.blob.arrived(&self.joined, piece, bytes).await? {
+                        if !self.blob.arrived(&self.joined, incoming).await? {
                             return Err(End::Misbehaved);
                         }
                         wanted_bytes += length;
@@ -195,8 +203,8 @@ impl Connection {
                     }
                 }
                 Message::Stop => {
-                    if let Some((piece, _)) = arriving.take() {
-                        self.blob.failed(&self.joined, piece);
+                    if let Some(unfinished) = arriving.take() {
+                        self.blob.failed(&self.joined, unfinished.piece);
                     }
                 }
                 Message::Cancel(piece) => {
@@ -310,10 +318,16 @@ impl Connection {
         outbox: &mut Outbox,
     ) -> io::Result<()> {
         outbox.add(&Message::Begin(piece));
-        self.sent_at.lock().insert(piece, self.now());
+        let begun_at = self.now();
+        self.sent_at.lock().insert(piece, begun_at);
         let mut offset = 0;
         let length = self.blob.length_of(piece);
         let start = piece as u64 * piece_bytes(self.blob.size);
+        let mut source = self.blob.source_of(piece);
+        let block_bytes = match source {
+            PieceSource::Streamed(_) => self.pieces.laggards.lock().streamed_block_bytes(),
+            PieceSource::Stored | PieceSource::Lost => BLOCK_BYTES_MAX,
+        };
         let mut unsent = Bytes::new();
         while offset < length {
             self.pieces.precedence.give_way(&*self.pieces.peers.runtime.clock).await;
@@ -325,9 +339,20 @@ impl Connection {
                 output.write(&mut outbox.bytes).await?;
             }
             if unsent.is_empty() {
-                unsent = self.blob.read(start + offset as u64, length - offset).await?;
+                let read = match &mut source {
+                    PieceSource::Stored => {
+                        Some(self.blob.read(start + offset as u64, length - offset).await?)
+                    }
+                    PieceSource::Streamed(reader) => self.next_streamed(reader, begun_at).await,
+                    PieceSource::Lost => None,
+                };
+                let Some(read) = read else {
+                    self.give_up(piece);
+                    continue;
+                };
+                unsent = read;
             }
-            let block = unsent.split_to(unsent.len().min(SENT_BYTES - outbox.bytes.len()));
+            let block = unsent.split_to(unsent.len().min(block_bytes).min(SENT_BYTES - outbox.bytes.len()));
             outbox.bytes.extend_from_slice(&Message::block_header(block.len()));
             outbox.bytes.extend_from_slice(&block);
             // Limit the wait, so that a member that does not read cannot keep an upload slot.
@@ -337,6 +362,23 @@ impl Connection {
             self.drain_commands(commands, outbox)?;
         }
         Ok(())
+    }
+
+    /// The next block of a piece that is still arriving; `None` if the piece has failed, or is so slow that the other
+    /// member would blame this node.
+    async fn next_streamed(&self, reader: &mut PieceReader, begun_at: Duration) -> Option<Bytes> {
+        let limit = self.pieces.laggards.lock().streaming_limit(self.blob.length_of(reader.piece) as u64);
+        let time_left = limit.map_or(Duration::MAX, |limit| (begun_at + limit).saturating_sub(self.now()));
+        timeout(&*self.pieces.peers.runtime.clock, time_left.min(STREAM_STALL_MAX), reader.next())
+            .await
+            .ok()?
+    }
+
+    /// Ends the piece that is being streamed as if it was cancelled. It is sent again once it has arrived.
+    fn give_up(&self, piece: usize) {
+        self.blob.review(|exchange| exchange.stop_streaming(piece));
+        self.sent_at.lock().remove(&piece);
+        self.current.lock().is_cancelled = true;
     }
 }
 

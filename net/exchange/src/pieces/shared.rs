@@ -21,6 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 
 use super::file::PieceFile;
+use super::incoming::{IncomingPiece, PieceReader};
 
 /// The maximum number of messages that wait for a connection. Further messages are dropped, and the connection soon
 /// times out.
@@ -61,6 +62,8 @@ struct State {
     receives: bool,
     /// Pieces of an interrupted download that have yet to be verified. They are not requested meanwhile.
     unchecked: PieceSet,
+    /// Reads the latest piece that may be passed on while it arrives.
+    streamed: Option<PieceReader>,
     /// The list that pieces are verified with. It grows while the first node still receives the blob.
     list: Arc<ChainList>,
     /// Whether a list was replaced by another one, so that pieces may have been accepted by different lists.
@@ -107,6 +110,15 @@ impl Session {
 pub(super) struct Joined {
     pub(super) node: NodeId,
     pub(super) commands: mpsc::Sender<Command>,
+}
+
+/// Where the bytes of a piece come from.
+pub(super) enum PieceSource {
+    Stored,
+    /// The piece is still arriving.
+    Streamed(PieceReader),
+    /// The piece was to be streamed, and has failed.
+    Lost,
 }
 
 /// What a connection has to send.
@@ -177,6 +189,7 @@ impl SharedBlob {
             unchecked: PieceSet::empty(have.length()),
             exchange: Exchange::new(have, seed),
             receives: matches!(content, PieceStorage::Partial(_)),
+            streamed: None,
             list: Arc::new(list),
             was_list_replaced: false,
             lists: HashMap::new(),
@@ -607,14 +620,33 @@ impl SharedBlob {
         Ok(())
     }
 
-    /// Notes that a node begins to send a piece. Returns whether the piece is wanted.
-    pub(super) fn begun(&self, joined: &Joined, piece: usize) -> io::Result<bool> {
+    /// Notes that a node begins to send a piece. `None` if the piece is not wanted.
+    pub(super) fn begun(&self, joined: &Joined, piece: usize) -> io::Result<Option<IncomingPiece>> {
         let mut state = self.state_for(joined)?;
-        let is_wanted = state.exchange.begun(joined.node, piece);
-        if is_wanted {
-            state.announce_news();
+        if !state.exchange.begun(joined.node, piece) {
+            return Ok(None);
         }
-        Ok(is_wanted)
+        let incoming = IncomingPiece::new(piece, self.length_of(piece));
+        state.streamed = state.exchange.streamed().map(|_| incoming.reader());
+        state.announce_news();
+        Ok(Some(incoming))
+    }
+
+    /// Whether a piece may be passed on while it arrives.
+    pub(super) fn is_streaming(&self) -> bool {
+        self.state().exchange.streamed().is_some()
+    }
+
+    /// Where the bytes of a piece that was chosen for sending come from.
+    pub(super) fn source_of(&self, piece: usize) -> PieceSource {
+        let state = self.state();
+        if state.exchange.have().contains(piece) {
+            return PieceSource::Stored;
+        }
+        match &state.streamed {
+            Some(reader) if reader.piece == piece => PieceSource::Streamed(reader.clone()),
+            _ => PieceSource::Lost,
+        }
     }
 
     /// Notes that a piece was not received, so that it is missing again.
@@ -631,9 +663,9 @@ impl SharedBlob {
     pub(super) async fn arrived(
         self: &Arc<Self>,
         joined: &Joined,
-        piece: usize,
-        bytes: Bytes,
+        incoming: IncomingPiece,
     ) -> io::Result<bool> {
+        let piece = incoming.piece;
         let PieceStorage::Partial(file) = &self.content else { return Ok(true) };
         let Some(list) = self.list_for(piece, file).await else {
             self.failed(joined, piece);
@@ -642,8 +674,11 @@ impl SharedBlob {
         // The job keeps the exchange alive, so that no later exchange opens the file before the piece is written.
         let blob = self.clone();
         let store = move || match &blob.content {
-            PieceStorage::Partial(file) if list.accepts(&blob.digest, piece, &bytes) => {
-                file.write(piece, &bytes).map(|()| true)
+            PieceStorage::Partial(file) if list.accepts_parts(&blob.digest, piece, incoming.blocks()) => {
+                let blocks = incoming.blocks().to_vec();
+                // The next node need not wait for the write.
+                incoming.verified();
+                file.write(piece, &blocks).map(|()| true)
             }
             _ => Ok(false),
         };
@@ -676,6 +711,7 @@ impl SharedBlob {
     fn on_stored(&self, piece: usize, file: &PieceFile) {
         let mut state = self.state();
         state.exchange.arrived(piece);
+        state.streamed.take_if(|reader| reader.piece == piece);
         state.announce_news();
         if state.exchange.is_complete() {
             file.discard();
@@ -872,7 +908,7 @@ mod tests {
         assert!(blob.on_status(&old, status).is_err());
         assert!(blob.on_request(&old, PieceSet::full(PIECES)).is_err() && !blob.send_next());
         assert!(blob.begun(&old, piece).is_err());
-        assert!(blob.begun(&new, piece).unwrap(), "the piece does not count as arriving");
+        assert!(blob.begun(&new, piece).unwrap().is_some(), "the piece does not count as arriving");
         blob.failed(&old, piece);
         blob.leave(&old, false);
         assert_eq!(blob.state().status().inbound, 1);

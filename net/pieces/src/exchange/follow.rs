@@ -190,7 +190,7 @@ impl<P: Copy + Ord> Exchange<P> {
     }
 
     /// The other receivers that have a place.
-    fn placed(&self) -> impl Iterator<Item = (Place, P, &Neighbour)> {
+    pub(super) fn placed(&self) -> impl Iterator<Item = (Place, P, &Neighbour)> {
         let placed =
             self.places.iter().filter_map(|(node, place)| Some((*place, *node, self.neighbours.get(node)?)));
         placed.filter(|(place, node, neighbour)| {

@@ -10,6 +10,7 @@ impl<P: Copy + Ord> Exchange<P> {
             return false;
         }
         self.arriving.insert(piece, from);
+        self.streamed = self.may_stream_from(from).then_some(piece);
         let asked = self.asked[piece];
         let has_low_latency = self.has_low_latency();
         for (node, neighbour) in self.neighbours.iter().filter(|(node, _)| **node != from) {

@@ -56,6 +56,8 @@ pub(super) const DECLINED_MAX: usize = 2;
 /// The rank of a piece for a receiver. Fields are compared in order, and the lowest rank is sent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// The piece has not arrived yet, so sending it may leave the link idle.
+    is_streamed: bool,
     /// A source would give the piece to a receiver that does not pass it on.
     is_dead_end: bool,
     /// No client has waited long for the piece, or others can send it.
@@ -102,6 +104,8 @@ pub(super) struct Choice<P> {
 /// The rank of a piece among those of other blobs. Fields are compared in order, and the lowest is sent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Urgency {
+    /// The piece has not arrived yet.
+    is_streamed: bool,
     /// The blob has not been passed over for long.
     had_turn: bool,
     /// No client has waited long for the piece, or others can send it.
@@ -136,7 +140,8 @@ impl<P: Copy + Ord> Exchange<P> {
         self.neighbours.get(&to).is_some_and(|Neighbour { status, asks, .. }| {
             let is_endgame = status.lacks.count() <= LAST_PIECES;
             let wanted = if is_endgame { &status.lacks } else { asks };
-            wanted.iter().any(|piece| self.have.contains(piece) && status.lacks.contains(piece))
+            let is_offered = |piece| self.have.contains(piece) || self.streamed() == Some(piece);
+            wanted.iter().any(|piece| is_offered(piece) && status.lacks.contains(piece))
         })
     }
 
@@ -218,6 +223,7 @@ impl<P: Copy + Ord> Exchange<P> {
         let has_low_latency = self.has_low_latency();
         let mut best: Option<(Rank, P, usize)> = None;
         let mut ties = 0;
+        let streamed = self.streamed();
         for (to, neighbour) in self.neighbours.iter().filter(|(to, neighbour)| is_ready(to, neighbour)) {
             let is_unplaced = !self.places.contains_key(to);
             let held = self.have.length() - neighbour.status.lacks.count();
@@ -234,13 +240,22 @@ impl<P: Copy + Ord> Exchange<P> {
                 && inbound < IDLE_INBOUND_MAX
                 && all_blobs.missing <= LAST_PIECES
                 && neighbour.declined < DECLINED_MAX;
-            for piece in neighbour.status.lacks.intersection(&self.have).iter() {
+            let mut offered = neighbour.status.lacks.intersection(&self.have);
+            if let Some(piece) = streamed
+                && !is_unplaced
+                && !neighbour.lags
+                && !neighbour.holds(piece)
+            {
+                offered.insert(piece);
+            }
+            for piece in offered.iter() {
                 let is_asked = neighbour.asks.contains(piece);
                 if !is_asked && !may_send_unasked {
                     continue;
                 }
                 let is_needed = is_asked && !neighbour.lags && (!self.is_source || self.sent[piece] == 0);
                 let rank = Rank {
+                    is_streamed: streamed == Some(piece),
                     can_wait: !is_needed || neighbour.starved_of != Some(piece),
                     is_dead_end: self.is_source && neighbour.lags,
                     is_unplaced,
@@ -269,6 +284,7 @@ impl<P: Copy + Ord> Exchange<P> {
         let status = &self.neighbours.get(&to)?.status;
         let is_repeat_of_source = self.is_source && rank.times_sent > 0;
         let urgency = Urgency {
+            is_streamed: rank.is_streamed,
             had_turn: true,
             can_wait: rank.can_wait,
             is_unplaced: rank.is_unplaced,
