@@ -250,3 +250,34 @@ async fn private_layers_leave_the_registry_once_while_some_agents_pull() {
     let sent = sent_bytes(&registry.client()).await - before;
     assert!(sent < 9 * LAYER_BYTES, "{sent}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_private_base_layer_comes_from_another_repository_only_if_the_registry_confirms_it() {
+    const LAYER_BYTES: usize = 1 << 20;
+    let mut registry = server();
+    let secret = user(&registry, "alice");
+    let image = ImageBuilder::new(1).layers(1, LAYER_BYTES).build();
+    for name in ["alice/shop", "alice/blog", "alice/wiki"] {
+        registry.client().with_basic("alice", &secret).push_image(name, Some("1"), &image).await;
+    }
+    let upstream = format!("[{{ address = 'hub.example={}' }}]", url(&registry));
+    let [first, second, third] = agents(&[TOKEN, ("UPSTREAM", &*upstream)]).await;
+    let get = async |agent: &Machine, path: &str| {
+        agent.client().with_basic("alice", &secret).get(&format!("{path}?ns=hub.example")).send().await
+    };
+    for path in paths("alice/shop", &image) {
+        get(&first, &path).await.expect(200);
+    }
+
+    let before = sent_bytes(&registry.client()).await;
+    let [tag, _, layer] = paths("alice/blog", &image);
+    get(&second, &tag).await.expect(200);
+    assert!(get(&second, &layer).await.expect(200).body == image.layers[0].bytes);
+    let sent = sent_bytes(&registry.client()).await - before;
+    assert!(sent < LAYER_BYTES / 4, "the registry sent {sent} bytes");
+
+    let [tag, _, layer] = paths("alice/wiki", &image);
+    get(&third, &tag).await.expect(200);
+    registry.kill();
+    get(&third, &layer).await.expect(503);
+}

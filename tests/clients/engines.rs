@@ -1,6 +1,7 @@
 //! Images of container engines, pulled through the real binary. Checks the guarantees of `docs/reference/sources.md`
 //! with real engines, without any other registry.
 
+mod agents;
 mod changes;
 mod clients;
 mod containerd;

@@ -15,7 +15,9 @@ use dockless_config::failure::Failure;
 use dockless_engines::Engine;
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::access::Pattern;
-use dockless_registry::{DECRYPTED_PREFIX, Registry, RequestContext, Source, SourceError};
+use dockless_registry::{
+    DECRYPTED_PREFIX, InternalRegistry, LayerKeeper, Registry, RequestContext, Source, SourceError,
+};
 use dockless_rest::agents::Publicity;
 use dockless_rest::node::ReceivedBytes;
 use dockless_runtime::{Clock, async_trait, timeout};
@@ -153,7 +155,8 @@ impl AgentParts {
     }
 
     /// Starts its work in the background.
-    pub(super) fn start(&self, context: &Context<'_>, registry: &Registry, engines: &[Arc<Engine>]) {
+    pub(super) fn start(&self, context: &Context<'_>, internal: &InternalRegistry, engines: &[Arc<Engine>]) {
+        let registry = &internal.for_clients();
         let AgentRegistries { upstreams, swarm, .. } = &*self.registries;
         self.registries.engines.get_or_init(|| engines.to_vec());
         if let Some(reporting) = &self.reporting {
@@ -166,7 +169,14 @@ impl AgentParts {
             let purges = PurgeFollower::new(self.agent.clone(), registry.clone(), self.login.clone());
             context.runtime.spawn("follow purges", purges.run(context.runtime.clone()));
         }
-        for engine in engines.iter().filter(|_| !context.settings.agent.is_guest()) {
+        if context.settings.agent.is_guest() {
+            return;
+        }
+        let keeper = |engine: &Arc<Engine>| -> Arc<dyn LayerKeeper> {
+            Arc::new(containerd::Keeper { engine: engine.clone(), offered: self.registries.offered.clone() })
+        };
+        internal.kept_layers().set_keepers(engines.iter().map(keeper).collect());
+        for engine in engines {
             let store = containerd::ContentStore {
                 runtime: context.runtime.clone(),
                 engine: engine.clone(),

@@ -389,6 +389,10 @@ impl Source for Offered {
         self.engine.blob(context, digest).await
     }
 
+    async fn repositories_with(&self, like: &RepositoryName, digest: &Digest) -> Vec<RepositoryName> {
+        self.engine.repositories_with(like, digest).await
+    }
+
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
         if self.offers(&context.repository) { self.engine.tags(context).await } else { Ok(None) }
     }

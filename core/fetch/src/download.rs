@@ -9,6 +9,7 @@
 
 pub(crate) mod delta;
 pub(crate) mod failover;
+pub(crate) mod kept;
 pub(crate) mod pace;
 pub(crate) mod race;
 pub(crate) mod transfer;
@@ -28,6 +29,7 @@ use dockless_store::{Blob, BlobRead, BlobStore, ChainList, Sent, StoreError, Upl
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::kept::KeptLayers;
 use self::pace::Pace;
 use crate::deltas::Deltas;
 use crate::lookup::TransferError;
@@ -65,6 +67,7 @@ type Key = (RepositoryName, Digest);
 pub struct Downloads {
     /// The deltas that may replace a transfer.
     pub deltas: Arc<Deltas>,
+    pub kept: Arc<KeptLayers>,
     under_way: Mutex<HashMap<Key, Weak<Download>>>,
     /// The suspect digests, each with the time at which the suspicion ends.
     suspects: Mutex<HashMap<Digest, Duration>>,
@@ -114,6 +117,8 @@ struct State {
     joined: Option<BTreeSet<RepositoryName>>,
     readers: usize,
     unread_since: Duration,
+    /// When a reader last asked for bytes after the blob was verified.
+    read_at: Duration,
 }
 
 impl State {
@@ -125,7 +130,8 @@ impl State {
 
 impl Downloads {
     pub(crate) fn new(deltas: Arc<Deltas>) -> Self {
-        Self { deltas, under_way: Mutex::default(), suspects: Mutex::default(), pace: Mutex::default() }
+        let kept = Arc::new(KeptLayers::new(deltas.local.clone()));
+        Self { deltas, kept, under_way: Mutex::default(), suspects: Mutex::default(), pace: Mutex::default() }
     }
 
     /// The running transfer of a blob into a repository.
@@ -260,6 +266,16 @@ impl Download {
         self.state.lock().joined.take().unwrap_or_default()
     }
 
+    /// Lets no more repositories join, unless one besides `own` has. Returns whether it did.
+    fn close_unless_joined(&self, own: &RepositoryName) -> bool {
+        self.state.lock().joined.take_if(|joined| joined.iter().all(|repository| repository == own)).is_some()
+    }
+
+    /// When a reader last asked for bytes of the verified blob, on the monotonic clock.
+    fn read_at(&self) -> Duration {
+        self.state.lock().read_at
+    }
+
     /// Records the upload that the bytes are written to. The upload already has the bytes before `offset`.
     pub(crate) fn began(&self, upload: &UploadId, offset: u64) {
         let mut state = self.state.lock();
@@ -352,7 +368,10 @@ impl Download {
 
     /// The beginning of the blob that may be served from a file now, if it includes `offset`.
     fn on_disk(&self, offset: u64) -> Option<Blob> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        if state.is_verified {
+            state.read_at = self.clock.monotonic();
+        }
         let blob = match &state.end {
             Some(end) => end.as_ref().ok()?.clone(),
             None => {

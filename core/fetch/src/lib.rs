@@ -31,6 +31,7 @@ pub use deltas::{
     DELTA_BASES_MAX, DELTA_BYTES_MAX, DELTA_MEDIA_TYPE, DELTA_SUFFIX, DELTA_WINDOWS_MAX, DeltaAnswer,
     DeltaRequest, Deltas, SIMILAR_SUFFIX, whole_windows,
 };
+pub use download::kept::{KeptLayers, LayerKeeper};
 pub use endpoint::{
     BlobUpload, CopyEndpoint, CopyTarget, DELETED_HEADER, Deletion, ERROR_HEADER, EXPIRED_HEADER,
     INCOMPLETE_HEADER, MOVE_IN_VIA, ONE_OF_TWO, POLICY_REFUSAL, PREVIOUS_IMAGE, PUSHED_HEADER, Permission,

@@ -358,6 +358,12 @@ pub trait Source: Send + Sync {
         Ok(self.resume_blob(context, digest, rest).await?.map(|bytes| BlobSender { name, bytes }))
     }
 
+    /// Repositories of the same registry as `like` in which the source may have a blob. [`Source::blob`] says whether it
+    /// has.
+    async fn repositories_with(&self, _like: &RepositoryName, _digest: &Digest) -> Vec<RepositoryName> {
+        Vec::new()
+    }
+
     /// The referrers of a digest, if the content of this source is served without being stored.
     async fn referrers_in_place(
         &self,

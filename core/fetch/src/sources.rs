@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use dockless_local::{Error, Origin};
-use dockless_oci::RepositoryName;
+use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Clock, MetricRegistry};
 
 use crate::source::{RequestContext, Source, SourceError, SourceKind, Swept, UpstreamName};
@@ -147,6 +147,19 @@ impl Sources {
     pub fn has_working_upstream(&self, repository: &RepositoryName) -> bool {
         let now = self.clock.monotonic();
         self.upstream_of(repository).is_some_and(|tracked| tracked.health.lock().is_reliable(now))
+    }
+
+    /// Whether both repositories mirror one registry, which confirms that `repository` has a blob. Only then may the blob
+    /// be taken from `other`: anybody can publish a manifest that names a private layer.
+    pub async fn shares_blob(
+        &self,
+        repository: &RepositoryName,
+        other: &RepositoryName,
+        digest: &Digest,
+    ) -> bool {
+        let Some(tracked) = self.upstream_of(repository) else { return false };
+        let Some(upstream) = tracked.source.upstream() else { return false };
+        upstream.owns(other) && upstream.has_blob(repository, digest).await
     }
 
     /// The mirrored repository that a client's request may refer to. A registry that the client names by its host takes

@@ -129,6 +129,12 @@ impl InternalRegistry {
         })
     }
 
+    /// The layers that this node has left to a container engine instead of storing them.
+    #[must_use]
+    pub fn kept_layers(&self) -> &dockless_fetch::KeptLayers {
+        &self.fetcher.downloads.kept
+    }
+
     /// Opens a blob that is still being downloaded. Its last 64 KiB can be read only after the blob was verified.
     #[must_use]
     pub fn arriving_blob(&self, repository: &RepositoryName, digest: &Digest) -> Option<Blob> {

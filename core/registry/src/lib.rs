@@ -103,12 +103,13 @@ pub use dockless_contents::{
 pub use dockless_fetch::{
     ArrivingFile, BlobSender, BlobStream, BlobUpload, CopyEndpoint, CopyTarget, DELETED_HEADER,
     DELTA_BASES_MAX, DELTA_BYTES_MAX, DELTA_MEDIA_TYPE, DELTA_SUFFIX, Deletion, DeltaAnswer, DeltaRequest,
-    ERROR_HEADER, EXPIRED_HEADER, INCOMPLETE_HEADER, IncomingLayer, LayerDelta, LinkMemory, LinkSamples,
-    LinkSpeed, MOVE_IN_VIA, ONE_OF_TWO, PUSHED_HEADER, Permission, PushedLayers, REPLICATION_AGENT,
-    RemoteEndpoint, ReplicationEndpoint, RequestContext, SIMILAR_SUFFIX, STILL_AWAITED, STORED_HEADER,
-    SUPERSEDED_HEADER, Source, SourceBlob, SourceError, SourceKind, SourceReport, SourceStatus, SourceTraits,
-    StreamedBlob, TagPast, UNCONFIRMED_HEADER, UNVERIFIED_HEADER, Upstream, UpstreamName, WITH_EARLIER,
-    conformance, deletion_placeholder, fits_unconfirmed, public_name, similar_layers, whole_windows,
+    ERROR_HEADER, EXPIRED_HEADER, INCOMPLETE_HEADER, IncomingLayer, LayerDelta, LayerKeeper, LinkMemory,
+    LinkSamples, LinkSpeed, MOVE_IN_VIA, ONE_OF_TWO, PUSHED_HEADER, Permission, PushedLayers,
+    REPLICATION_AGENT, RemoteEndpoint, ReplicationEndpoint, RequestContext, SIMILAR_SUFFIX, STILL_AWAITED,
+    STORED_HEADER, SUPERSEDED_HEADER, Source, SourceBlob, SourceError, SourceKind, SourceReport,
+    SourceStatus, SourceTraits, StreamedBlob, TagPast, UNCONFIRMED_HEADER, UNVERIFIED_HEADER, Upstream,
+    UpstreamName, WITH_EARLIER, conformance, deletion_placeholder, fits_unconfirmed, public_name,
+    similar_layers, whole_windows,
 };
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_local::gc::eviction::ReplicaHolders;

@@ -43,6 +43,16 @@ impl Registry {
         self.fetcher.sources.has_working_upstream(repository)
     }
 
+    /// Whether the upstream registry of `repository` also has `other`, and confirms that `repository` has a blob.
+    pub fn shares_upstream_blob<'a>(
+        &'a self,
+        repository: &'a RepositoryName,
+        other: &'a RepositoryName,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(self.fetcher.sources.shares_blob(repository, other, digest))
+    }
+
     /// Whether pulls of missing images fall through to a registry that is being moved in.
     pub fn is_moving_in(&self) -> bool {
         self.fetcher.sources.is_moving_in()

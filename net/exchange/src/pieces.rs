@@ -241,7 +241,14 @@ impl Pieces {
             return self.peers.sharing.may_read(member.as_ref(), &blob.repository).then_some(blob);
         }
         // Find a repository that has the blob and that the member may read.
-        let shared = self.peers.sharing.shared_holder(member.as_ref(), digest).ok()??;
+        let Some(shared) = self.peers.sharing.shared_holder(member.as_ref(), digest).ok()? else {
+            let (kept_for, blob, list) =
+                Box::pin(self.peers.registry.kept_layers().in_pieces(digest)).await?;
+            if !self.peers.sharing.may_read(member.as_ref(), &kept_for) {
+                return None;
+            }
+            return Some(self.insert(SharedBlob::stored(self.seed(), digest.clone(), kept_for, blob, list)));
+        };
         if !self.peers.sharing.may_read(member.as_ref(), repository) && shared != *repository {
             tracing::debug!(%digest, %shared, "serving a blob from another shared repository that links it");
         }

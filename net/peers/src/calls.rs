@@ -188,6 +188,11 @@ calls! {
         GET "blobs/{digest}?repository={repository}", Filtered + for_guests, limit;
         => Streamed;
 
+    /// Asks an agent for another repository of the same registry in which it has a blob. A pull waits for the answers.
+    FindOtherRepository(repository: &RepositoryName, digest: &Digest) =
+        GET "other-repository?repository={repository}&digest={digest}", Reader, Duration::from_millis(500);
+        => RepositoryName;
+
     /// Shows another guest the permit to read a blob.
     ShowPermit() = POST "permit", Guest + for_guests, GUEST_ANSWER_MAX;
         wire::PermitRequest => wire::PermitResponse;

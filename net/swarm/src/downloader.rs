@@ -8,6 +8,7 @@ mod delta;
 mod first_manifest;
 mod holder;
 mod manifest;
+mod other_repository;
 mod progress;
 mod ranges;
 mod whole_image;

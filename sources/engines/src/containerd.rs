@@ -3,6 +3,7 @@
 //! Blobs are read from containerd's content directory if it is readable, otherwise through its socket.
 
 mod changes;
+pub(crate) mod content_store;
 pub(crate) mod directory;
 mod grpc;
 pub(crate) mod incomplete;
@@ -12,6 +13,7 @@ mod open_blob;
 mod read_bytes;
 pub(crate) mod services;
 mod transfers;
+mod unverified;
 pub(crate) mod walk;
 
 use std::collections::BTreeMap;
@@ -20,6 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use content_store::ContentStore;
 use directory::{Directory, DirectoryError, UnknownDirectory};
 use dockless_fetch::{Manifest, SourceError};
 use dockless_oci::Digest;
@@ -175,8 +178,8 @@ impl Driver for Containerd {
         &self.traits
     }
 
-    fn keeps_blobs(&self) -> bool {
-        self.directory.is_ok()
+    fn content_store(&self) -> Option<ContentStore<'_>> {
+        Some(ContentStore { services: &self.services, directory: self.directory.as_ref().ok()? })
     }
 
     fn notes(&self, images: &[Image]) -> Vec<String> {

@@ -5,6 +5,7 @@ use dockless_oci::Digest;
 use dockless_runtime::async_trait;
 use dockless_store::Blob;
 
+use super::containerd::content_store::ContentStore;
 use super::load::{Load, LoadError};
 
 /// An image in an engine's list.
@@ -40,9 +41,9 @@ pub(crate) trait Driver: Send + Sync {
     /// Facts about the engine. Always the same.
     fn traits(&self) -> &EngineTraits;
 
-    /// See [`Engine::keeps_blobs`](crate::Engine::keeps_blobs).
-    fn keeps_blobs(&self) -> bool {
-        false
+    /// Its blobs by digest alone, if it is a containerd whose files can be read.
+    fn content_store(&self) -> Option<ContentStore<'_>> {
+        None
     }
 
     /// Notes for the operator about the engine and these images.

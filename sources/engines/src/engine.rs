@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use dockless_access::Access;
 use dockless_fetch::{
-    Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind, SourceStatus,
-    SourceTraits,
+    LayerKeeper, Manifest, Principal, RequestContext, Source, SourceBlob, SourceError, SourceKind,
+    SourceStatus, SourceTraits,
 };
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{BoxFuture, Lru, Runtime, async_trait};
+use dockless_store::Blob;
 
 use crate::allowed::Tagged;
+use crate::blobs::EngineBlobs as _;
 use crate::current::Current;
 use crate::driver::{Driver, EngineTraits, Image};
 use crate::hidden::HiddenNames;
@@ -28,7 +30,7 @@ use crate::statistics::EngineMetrics;
 ///
 /// The state of the engine may change at any time, so nothing is taken for granted. The kind of engine is detected
 /// again after a failure, names are looked up for each request, and a blob is returned only while an image of the
-/// requested repository contains it.
+/// requested repository contains it, or if the engine has pulled it from there through this node.
 pub struct Engine {
     pub(crate) traits: SourceTraits,
     pub(crate) share: Share,
@@ -43,6 +45,8 @@ pub struct Engine {
     /// The engine's name under which the last manifest of a repository was found. Most digests requested next belong to
     /// it.
     pub(crate) pulled: Lru<(RepositoryName, Option<Box<str>>), String>,
+    /// The layers that this node has verified for a repository and left to the engine. Their image may not exist yet.
+    kept: Lru<(RepositoryName, Digest), ()>,
 }
 
 impl Engine {
@@ -74,6 +78,7 @@ impl Engine {
             hidden: HiddenNames::default(),
             places: Lru::default(),
             pulled: Lru::default(),
+            kept: Lru::default(),
         }
     }
 
@@ -185,9 +190,23 @@ impl Source for Engine {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let Some(search) = self.search(context).await? else { return Ok(None) };
+        if self.kept.get(&(context.repository.clone(), digest.clone())).is_some()
+            && let Some(store) = search.driver.content_store()
+            && let Ok(Some(blob)) = store.directory.open(digest).await
+        {
+            return Ok(Some(SourceBlob::InPlace(blob)));
+        }
         let look = |image| blob(search.driver.clone(), image, digest.clone());
         let found = self.first(&search, context, digest, look).await;
         self.noted(&search.driver, found)
+    }
+
+    async fn repositories_with(&self, like: &RepositoryName, digest: &Digest) -> Vec<RepositoryName> {
+        let Ok(driver) = self.current.driver().await else { return Vec::new() };
+        let Some(store) = driver.content_store() else { return Vec::new() };
+        let Some((registry, _)) = like.as_str().split_once('/') else { return Vec::new() };
+        let paths = store.sources(digest).await;
+        paths.iter().filter_map(|path| RepositoryName::parse(&format!("{registry}/{path}")).ok()).collect()
     }
 
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {
@@ -283,7 +302,23 @@ impl Engine {
 
     /// Whether it is a containerd whose blobs are read from its own files, so that a second copy is needless.
     pub async fn keeps_blobs(&self) -> bool {
-        self.current.driver().await.is_ok_and(|driver| driver.keeps_blobs())
+        self.current.driver().await.is_ok_and(|driver| driver.content_store().is_some())
+    }
+}
+
+#[async_trait]
+impl LayerKeeper for Engine {
+    async fn will_keep(&self, repository: &RepositoryName, manifest: &Digest, layer: &Digest) -> bool {
+        let Ok(Some(search)) = self.search(&RequestContext::by_owner(repository)).await else { return false };
+        let Some(store) = search.driver.content_store() else { return false };
+        store.keeps(&search.repositories, manifest, layer).await
+    }
+
+    async fn open(&self, repository: &RepositoryName, layer: &Digest) -> Option<Blob> {
+        let driver = self.current.driver().await.ok()?;
+        let blob = driver.content_store()?.directory.open_unverified(layer).await.ok()??;
+        self.kept.insert((repository.clone(), layer.clone()), ());
+        Some(blob)
     }
 }
 

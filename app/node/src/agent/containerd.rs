@@ -1,4 +1,7 @@
 //! An agent that shares containerd's images: it keeps no second copy of their layers, and finds out which are public.
+//!
+//! A layer that containerd pulls through the agent is left to it at once. Any other copy is evicted once containerd has
+//! an image with that layer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,8 +11,9 @@ use dockless_agent::{Agent, Location};
 use dockless_engines::Engine;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_registry::access::Pattern;
-use dockless_registry::{Error, Registry, RequestContext, Source as _};
-use dockless_runtime::{Runtime, Worker};
+use dockless_registry::{Error, LayerKeeper, Registry, RequestContext, Source as _};
+use dockless_runtime::{Runtime, Worker, async_trait};
+use dockless_store::Blob;
 
 /// How often the cache is compared with containerd. A layer stays for at least this time, while a rollout runs.
 const COMPARE_EVERY: Duration = Duration::from_secs(15);
@@ -31,6 +35,24 @@ pub(super) struct ContentStore {
     pub(super) offered: Vec<Pattern>,
     pub(super) agent: Arc<Agent>,
     pub(super) registry: Registry,
+}
+
+/// An engine that keeps layers for the agent, of the repositories that other agents may read from it.
+pub(super) struct Keeper {
+    pub(super) engine: Arc<Engine>,
+    pub(super) offered: Vec<Pattern>,
+}
+
+#[async_trait]
+impl LayerKeeper for Keeper {
+    async fn will_keep(&self, repository: &RepositoryName, manifest: &Digest, layer: &Digest) -> bool {
+        self.offered.iter().any(|pattern| pattern.matches(repository.as_str()))
+            && self.engine.will_keep(repository, manifest, layer).await
+    }
+
+    async fn open(&self, repository: &RepositoryName, layer: &Digest) -> Option<Blob> {
+        self.engine.open(repository, layer).await
+    }
 }
 
 impl ContentStore {

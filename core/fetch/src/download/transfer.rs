@@ -11,9 +11,10 @@ use std::time::Duration;
 use dockless_local::{Error, LocalStorage, download_subject};
 use dockless_oci::{Algorithm, Digest, RepositoryName};
 use dockless_runtime::{Allocation, BoxFuture, Clock, Priority, timeout};
-use dockless_store::{Blob, NewUpload, StoreError, UploadId};
+use dockless_store::{Blob, BlobRead, ChainList, NewUpload, NextUse, StoreError, UploadId};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 
+use super::kept::{KeptLayers, LayerKeeper};
 use super::{Download, verify};
 use crate::lookup::{TransferError, shortened};
 use crate::source::{ArrivingFile, BlobStream, SourceError, SourceKind};
@@ -52,6 +53,9 @@ const PROGRESS_BYTES: u64 = 64 << 10;
 /// because only a source that has the bytes can grant access to them.
 pub(crate) struct Transfer {
     pub(crate) local: Arc<LocalStorage>,
+    pub(crate) kept: Arc<KeptLayers>,
+    /// The engine that is pulling the blob and will keep it, once that is known.
+    pub(crate) keeper: Option<Arc<dyn LayerKeeper>>,
     pub(crate) tracked: Arc<TrackedSource>,
     pub(crate) repository: RepositoryName,
     pub(crate) digest: Digest,
@@ -139,6 +143,11 @@ impl Transfer {
             self.local.index_duties.on_transfer(&self.digest, duty);
         }
         let mut allocation = self.allocate().await?;
+        if let Some(size) = self.size
+            && self.download.is_some()
+        {
+            self.keeper = Box::pin(self.kept.keeper_of(&self.repository, &self.digest, size)).await;
+        }
         if let Some(file) = self.file.take() {
             if let Some(blob) = self.take_file(&*file, &mut allocation).await? {
                 return Ok(blob);
@@ -164,6 +173,15 @@ impl Transfer {
                 == Some(&self.digest)
         {
             download.verified();
+            if self.keeper.is_some()
+                && let Some(size) = self.size
+                && let Some(list) = self.local.blobs.partial_chain_list(&id, size).await?
+            {
+                let reader = self.local.blobs.open_upload(&id).await?;
+                if let Some(blob) = self.leave_to_engine(reader, list).await {
+                    return Ok(blob);
+                }
+            }
         }
         let link = self.link.then_some(&self.repository);
         let size = match self.local.store_upload(&id, &self.digest, link).await {
@@ -229,12 +247,29 @@ impl Transfer {
         if let Some(download) = &self.download {
             download.verified();
         }
+        if let Some(blob) = self.leave_to_engine(file.reader(), whole.list.clone()).await {
+            return Ok(Some(blob));
+        }
         let link = self.link.then_some(&self.repository);
         if !self.local.store_file(&self.digest, whole, link).await? {
             return Ok(None);
         }
         file.taken();
         self.open_stored(size).await.map(Some)
+    }
+
+    /// Waits until the engine that keeps the verified blob has stored it. Returns the blob for the remaining clients, who
+    /// read this node's file through `reader`; `None` if this node must store that file.
+    fn leave_to_engine(
+        &mut self,
+        reader: Option<Arc<dyn BlobRead>>,
+        list: ChainList,
+    ) -> BoxFuture<'_, Option<Blob>> {
+        let Self { kept, keeper, download, repository, digest, .. } = self;
+        Box::pin(async move {
+            let blob = Blob::new(list.size(), reader?);
+            kept.leave(keeper.take()?, download.as_ref()?, repository, digest, list).await.then_some(blob)
+        })
     }
 
     /// Fails if nobody reads the blob any more.
@@ -280,7 +315,13 @@ impl Transfer {
         let offset = upload.offset;
         let clock = self.local.runtime.clock.clone();
         let mut recorded_at = clock.monotonic();
+        let next_use = match (&self.keeper, &self.download) {
+            (Some(_), _) => NextUse::Discarded,
+            (None, Some(_)) => NextUse::Followed,
+            (None, None) => NextUse::Stored,
+        };
         let mut writer = self.local.blobs.append(id, Some(offset)).await?;
+        writer.expect(next_use);
         if let Some(download) = &self.download {
             if offset > 0 {
                 let file = self.local.blobs.open_upload(id).await?;
@@ -320,6 +361,7 @@ impl Transfer {
             if upload.is_resumable && clock.monotonic() > recorded_at + RECORD_EVERY {
                 writer.close().await?;
                 writer = self.local.blobs.append(id, Some(received)).await?;
+                writer.expect(next_use);
                 recorded_at = clock.monotonic();
             }
         }

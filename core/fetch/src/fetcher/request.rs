@@ -381,6 +381,8 @@ impl SourceRequest {
             if tracked.traits.kind == SourceKind::Cluster { Priority::Push } else { self.priority };
         Transfer {
             local,
+            kept: self.downloads.kept.clone(),
+            keeper: None,
             tracked,
             repository,
             digest,

@@ -106,8 +106,11 @@ impl Pieces {
         None
     }
 
-    /// Whether this node stores the blob in any repository.
+    /// Whether this node stores the blob in any repository, or has just left it to its container engine.
     pub(super) fn has_blob(&self, digest: &Digest) -> bool {
+        if self.peers.registry.kept_layers().recent_repository(digest).is_some() {
+            return true;
+        }
         let holders =
             self.peers.registry.stored().view().and_then(|view| Ok(view.blob_holders(digest, None, 1)?));
         holders.is_ok_and(|holders| !holders.is_empty())
@@ -120,8 +123,14 @@ impl Pieces {
     fn belongs_to(&self, repository: &RepositoryName, digest: &Digest) -> bool {
         let registry = &self.peers.registry;
         !self.peers.sharing.shares_private()
+            || self.is_kept_for(repository, digest)
             || registry.arriving_blob(repository, digest).is_some()
             || registry.stored().view().is_ok_and(|view| matches!(view.blob(repository, digest), Ok(Some(_))))
+    }
+
+    /// Whether this node has just left a blob of the repository to its container engine.
+    fn is_kept_for(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+        self.peers.registry.kept_layers().recent_repository(digest).as_ref() == Some(repository)
     }
 
     /// Fetches a blob for a member. Returns whether the member can rely on getting the blob from this node.
@@ -160,7 +169,8 @@ impl Pieces {
             return false;
         }
         let is_here = self.find(&asked.digest).is_some() && self.belongs_to(&asked.repository, &asked.digest);
-        if !is_here && self.begin_fetch(&asked.digest) {
+        if !is_here && !self.is_kept_for(&asked.repository, &asked.digest) && self.begin_fetch(&asked.digest)
+        {
             let pieces = self.clone();
             self.peers.runtime.spawn("blob for other members", async move {
                 let FetchRequest { repository, digest, .. } = &asked;

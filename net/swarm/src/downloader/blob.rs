@@ -44,6 +44,14 @@ struct Download {
     attempts: Attempts,
 }
 
+/// The member from which the download of a blob begins.
+pub(super) struct FirstSender {
+    pub(super) member: Member,
+    pub(super) size: u64,
+    /// The repository in which the member has the blob.
+    pub(super) repository: RepositoryName,
+}
+
 impl Downloader {
     /// Finds a member that has a blob, and prepares its download.
     pub(crate) async fn blob(
@@ -52,7 +60,11 @@ impl Downloader {
         digest: &Digest,
     ) -> Result<Option<SourceBlob>, SourceError> {
         let attempts = Attempts::default();
-        let Some((sender, size)) = self.first_sender(repository, digest, &attempts).await? else {
+        let first = match self.first_sender(repository, digest, &attempts).await? {
+            Some((member, size)) => Some(FirstSender { member, size, repository: repository.clone() }),
+            None => Box::pin(self.find_in_other_repository(repository, digest)).await,
+        };
+        let Some(FirstSender { member: sender, size, repository: of_sender }) = first else {
             return Ok(None);
         };
         let mut pieces = None;
@@ -78,7 +90,7 @@ impl Downloader {
         let download = Download {
             arrived: pieces.as_ref().map(|pieces| pieces.arrived()),
             pieces,
-            ..Download::new(self, repository, digest, sender, size, attempts)
+            ..Download::new(self, &of_sender, digest, sender, size, attempts)
         };
         Ok(Some(SourceBlob::Streamed(StreamedBlob {
             size,

@@ -235,6 +235,9 @@ impl Running {
                 Box::pin(self.downloader.answer_upstream_manifest(repository()?, request)).await
             }
             Call::HasWholeImage => self.downloader.answer_whole_image(repository()?, request).await,
+            Call::FindOtherRepository => {
+                Box::pin(self.downloader.answer_other_repository(member, repository()?, request)).await
+            }
             Call::HasBlob | Call::ReadBlob => {
                 let digest = Digest::parse(request.path_argument()).map_err(|_| Error::BlobUnknown)?;
                 self.blob(member, readable, digest, request).await
@@ -250,7 +253,10 @@ impl Running {
             Call::ElectFetcher => Ok(self.pieces.election.on_request(*node, request)),
             Call::FetchBlob => {
                 let asked = calls::FetchBlob::read(body).ok_or(Error::NameUnknown)?;
-                Ok(done_if(self.pieces.fetch_for(member, asked).await))
+                // An agent does not download what its engine has. The other agent then finds the blob there.
+                let in_engine =
+                    self.downloader.other_repository_in_engine(member, &asked.repository, &asked.digest);
+                Ok(done_if(Box::pin(in_engine).await.is_none() && self.pieces.fetch_for(member, asked).await))
             }
 
             Call::CompareReplica => Ok(self.replication.on_summary(*node, body).await),

@@ -1,5 +1,5 @@
 //! containerd's content directory, in which each blob is a file named after its digest. The files are not trusted:
-//! everything read is verified.
+//! everything read is verified, here or by the node that receives it.
 
 #[cfg(test)]
 mod tests;
@@ -15,13 +15,14 @@ use dockless_layers::blocking::{BlockingError, BlockingLimits, BlockingPool, LOO
 use dockless_layers::file::EngineFile;
 use dockless_oci::Digest;
 use dockless_runtime::disk::{ForeignFile, ForeignRoot};
-use dockless_runtime::{Runtime, Stat, async_trait};
+use dockless_runtime::{Disk, Runtime, Stat, async_trait};
 use dockless_store::Blob;
 use parking_lot::Mutex;
 
 use super::super::blobs::EngineBlobs;
 use super::grpc::CallError;
 use super::open_blob::{BlobReader, OpenBlob, VerifiedFiles};
+use super::unverified::UnverifiedReader;
 
 /// Time limit for opening the directories. Short, because the engine is not usable before that.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(3);
@@ -96,6 +97,12 @@ impl Directory {
             for root in candidates {
                 match disk.list(&root).and_then(|_| ForeignRoot::open(&root)) {
                     Ok(_) => roots.push(EngineFile::root(&root)),
+                    // containerd 2 makes the directory only for its first blob.
+                    Err(error)
+                        if error.kind() == ErrorKind::NotFound && is_of_new_containerd(&*disk, &root) =>
+                    {
+                        roots.push(EngineFile::root(&root));
+                    }
                     Err(error) => reasons.push((root, error)),
                 }
             }
@@ -105,6 +112,14 @@ impl Directory {
         let roots = blocking.open("look at blobs of an engine", OPEN_TIME_MAX, look).await;
         let roots = roots??;
         Ok(Self { blocking, files, roots })
+    }
+
+    /// Opens a blob for a receiver that verifies it.
+    pub(crate) async fn open_unverified(&self, digest: &Digest) -> Result<Option<Blob>, SourceError> {
+        let Some(file) = self.first(digest, EngineFile::open).await? else { return Ok(None) };
+        let size = file.size();
+        let reader = UnverifiedReader { blocking: self.blocking.clone(), file: Arc::new(file) };
+        Ok(Some(Blob::new(size, Arc::new(reader))))
     }
 
     /// The result of `look` for the first directory that has the blob.
@@ -128,6 +143,11 @@ impl Directory {
         let found = self.blocking.look("look for a blob of an engine", LOOK_TIME_MAX, found).await;
         found.map_err(|BlockingError(why)| SourceError::Refused(why))?
     }
+}
+
+/// Whether a content directory would lie beside the database of a containerd.
+fn is_of_new_containerd(disk: &dyn Disk, root: &Path) -> bool {
+    disk.list(&root.with_file_name("io.containerd.metadata.v1.bolt")).is_ok()
 }
 
 /// The error for a failure to read the file of a blob.

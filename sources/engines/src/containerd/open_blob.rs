@@ -30,7 +30,7 @@ const STEP_BYTES: u64 = 32 << 20;
 const TRIES_MAX: usize = 4;
 
 /// Time limit for reading a piece or hashing a step, in case the disk hangs.
-const READ_TIME_MAX: Duration = Duration::from_secs(60);
+pub(super) const READ_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The name of the task.
 const HASH: &str = "hash a blob of an engine";

@@ -81,9 +81,13 @@ impl Services {
 
     /// The size of a blob; `None` if the namespace does not have it.
     pub(crate) async fn size(&self, namespace: &str, digest: &Digest) -> Result<Option<u64>, CallError> {
+        Ok(self.info(namespace, digest).await?.map(|info| info.size))
+    }
+
+    /// The size and the labels of a blob; `None` if the namespace does not have it.
+    pub(super) async fn info(&self, namespace: &str, digest: &Digest) -> Result<Option<Info>, CallError> {
         let path = "/containerd.services.content.v1.Content/Info";
-        let response = self.0.call(namespace.into(), path, &Text::from(digest.as_str())).await;
-        Ok(found(response)?.map(|info: Info| info.size))
+        found(self.0.call(namespace.into(), path, &Text::from(digest.as_str())).await)
     }
 
     /// The bytes of a blob, from its start.
