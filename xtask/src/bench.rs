@@ -15,7 +15,9 @@ mod debian_image;
 mod deltas;
 mod driver;
 mod engines;
+mod fast;
 mod faults;
+mod files;
 mod holders;
 mod hosts;
 mod images;
@@ -51,9 +53,11 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 23] = [
+const GROUPS: [(&str, Measure); 25] = [
     ("Pulls", rows::request_rows),
     ("Pushes", pushes::rows),
+    ("Fast networks", fast::rows),
+    ("Images in files", files::rows),
     ("Container engines", engines::rows),
     ("Connections", connections::rows),
     ("Size and start", starts::rows),
@@ -188,8 +192,8 @@ fn parse(root: &Path, words: &[&str]) -> Result<Plan, String> {
                     Only::rows_with(value, &Results::read(&root.join(RECORDED).join(report::RESULTS))?)?
             }
             "profile" => {
-                let known = ["release", "dist", "tune"].into_iter().find(|name| *name == value);
-                plan.profile = known.ok_or(format!("profile={value} is not release, dist or tune"))?;
+                let known = ["release", "dist", "seeds", "tune"].into_iter().find(|name| *name == value);
+                plan.profile = known.ok_or(format!("profile={value} is not release, dist, seeds or tune"))?;
             }
             "output" => plan.output = root.join(value),
             _ => {

@@ -11,6 +11,9 @@ use crate::program::Program;
 /// A link to the folder of the profile that is measured.
 const PROGRAMS: &str = "target/bench/programs";
 
+/// The load generator, for [`program`].
+pub(crate) const GENERATOR: &str = "examples/dockless-load";
+
 /// Builds this registry, the load generator and the peers that come as pinned Go modules.
 pub(crate) fn build(root: &Path, profile: &str) -> Result<(), String> {
     Program::cargo(root)
@@ -59,16 +62,20 @@ pub(crate) fn run(command: &mut Command) -> Result<(), String> {
 
 /// The load generator with these words.
 pub(crate) fn load(root: &Path, words: &[String]) -> Result<Value, String> {
-    let output =
-        generator(root, words).stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
+    report_of(&mut generator(root, words))
+}
+
+/// Runs the load generator, and returns its report unless that has errors.
+pub(crate) fn report_of(generator: &mut Command) -> Result<Value, String> {
+    let output = generator.stderr(Stdio::inherit()).output().map_err(|error| error.to_string())?;
     if !output.status.success() {
-        return Err(format!("load {words:?}: {}", output.status));
+        return Err(format!("{generator:?}: {}", output.status));
     }
     let value: Value =
-        serde_json::from_slice(&output.stdout).map_err(|error| format!("load {words:?}: {error}"))?;
+        serde_json::from_slice(&output.stdout).map_err(|error| format!("{generator:?}: {error}"))?;
     match value["errors"].as_u64() {
         Some(errors) if errors > 0 => {
-            Err(format!("load {words:?}: {errors} errors, the first: {}", value["first_error"]))
+            Err(format!("{generator:?}: {errors} errors, the first: {}", value["first_error"]))
         }
         _ => Ok(value),
     }
@@ -86,7 +93,7 @@ pub(crate) fn load_all(root: &Path, all: &[Vec<String>]) -> Result<Vec<Value>, S
 
 /// The load generator, not started yet.
 pub(crate) fn generator(root: &Path, words: &[String]) -> Command {
-    let mut command = Command::new(program(root, "examples/dockless-load"));
+    let mut command = Command::new(program(root, GENERATOR));
     command.args(words);
     command
 }

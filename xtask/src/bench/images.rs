@@ -62,6 +62,8 @@ pub(crate) fn rows(root: &Path, plan: &Plan, table: &mut Table) -> Result<(), St
         Hosts::can_be_distant()?;
     }
     let mixes = [
+        // Here the hops of the chain count most.
+        ("tiny", TYPICAL.map(|size| size * 0.4).to_vec(), many, mbit.div_ceil(3), 1.12),
         ("typical", TYPICAL.to_vec(), FEW, mbit, 1.1),
         ("typical", TYPICAL.to_vec(), many, mbit, 1.1),
         // At the full rate, the processors would be the limit. Layers also wait long for their turn here.
@@ -259,9 +261,9 @@ fn floor(plan: &Plan, image: &Image) -> Result<f64, String> {
     Ok(measure::cpu_seconds(nginx.pid())? + measure::used_by_children()?.cpu_seconds - before)
 }
 
-struct Layer {
-    file: PathBuf,
-    digest: String,
+pub(super) struct Layer {
+    pub(super) file: PathBuf,
+    pub(super) digest: String,
     size: u64,
 }
 
@@ -286,14 +288,14 @@ impl Layer {
 }
 
 /// An image of random layers. Its files are removed when it is dropped.
-struct Image {
+pub(super) struct Image {
     folder: PathBuf,
     config: Layer,
     layers: Vec<Layer>,
 }
 
 impl Image {
-    fn make(folder: &Path, sizes_mb: &[f64]) -> Result<Self, String> {
+    pub(super) fn make(folder: &Path, sizes_mb: &[f64]) -> Result<Self, String> {
         std::fs::create_dir_all(folder).map_err(|error| error.to_string())?;
         let layer = |(position, mb): (usize, &f64)| {
             let (file, size) = (folder.join(position.to_string()), (mb * 1e6) as u64);
@@ -304,7 +306,7 @@ impl Image {
         Ok(Self { folder: folder.to_owned(), config: layer((sizes_mb.len(), &0.005))?, layers })
     }
 
-    fn bytes(&self) -> f64 {
+    pub(super) fn bytes(&self) -> f64 {
         self.layers.iter().map(|layer| layer.size as f64).sum()
     }
 
@@ -313,8 +315,22 @@ impl Image {
         self.bytes() * 8.0 / (f64::from(mbit) * 1e6 * GOODPUT)
     }
 
-    fn blobs(&self) -> impl Iterator<Item = &Layer> + Send {
+    pub(super) fn blobs(&self) -> impl Iterator<Item = &Layer> + Send {
         [&self.config].into_iter().chain(&self.layers)
+    }
+
+    pub(super) fn manifest(&self) -> String {
+        let descriptor =
+            |kind: &str, blob: &Layer| json!({"mediaType": kind, "digest": blob.digest, "size": blob.size});
+        let layers =
+            self.layers.iter().map(|layer| descriptor("application/vnd.oci.image.layer.v1.tar+gzip", layer));
+        json!({
+            "schemaVersion": 2,
+            "mediaType": OCI_MANIFEST,
+            "config": descriptor("application/vnd.oci.image.config.v1+json", &self.config),
+            "layers": layers.collect::<Vec<_>>(),
+        })
+        .to_string()
     }
 
     /// Pushes it to the first host.
@@ -326,25 +342,8 @@ impl Image {
                 .arg(format!("{REPOSITORY}/blobs/uploads/?digest={digest}"));
             driver::run(&mut curl)?;
         }
-        let descriptor =
-            |kind: &str, blob: &Layer| json!({"mediaType": kind, "digest": blob.digest, "size": blob.size});
-        let layers =
-            self.layers.iter().map(|layer| descriptor("application/vnd.oci.image.layer.v1.tar+gzip", layer));
-        let manifest = json!({
-            "schemaVersion": 2,
-            "mediaType": OCI_MANIFEST,
-            "config": descriptor("application/vnd.oci.image.config.v1+json", &self.config),
-            "layers": layers.collect::<Vec<_>>(),
-        });
         let mut curl = Hosts::within(0, "curl");
-        curl.args([
-            "-sSf",
-            "-XPUT",
-            "-H",
-            &format!("content-type: {OCI_MANIFEST}"),
-            "-d",
-            &manifest.to_string(),
-        ]);
+        curl.args(["-sSf", "-XPUT", "-H", &format!("content-type: {OCI_MANIFEST}"), "-d", &self.manifest()]);
         driver::run(curl.arg(format!("{REPOSITORY}/manifests/v1")))
     }
 

@@ -116,16 +116,21 @@ fn distribution_with(
     let data = scratch.join(folder);
     std::fs::create_dir_all(&data).map_err(|error| error.to_string())?;
     let config = scratch.join(format!("{folder}.yml"));
-    let text = format!(
-        "version: 0.1\nlog: {{level: error, accesslog: {{disabled: true}}}}\nstorage: {{filesystem: {{rootdirectory: {}, maxthreads: 100}}, \
-         delete: {{enabled: true}}, cache: {{blobdescriptor: inmemory}}, maintenance: {{uploadpurging: {{enabled: false}}}}}}\n\
-         http: {{addr: \"{address}\"{http}}}\n{further}",
-        data.display()
-    );
+    let text = distribution_config(&data, &address.to_string(), http, further);
     std::fs::write(&config, text).map_err(|error| error.to_string())?;
     let mut command = Command::new(program);
     command.arg("serve").arg(&config).env("OTEL_TRACES_EXPORTER", "none");
     start(name, address, &data, command)
+}
+
+/// The configuration of distribution. `http` continues that section, and `further` has other sections.
+pub(crate) fn distribution_config(data: &Path, address: &str, http: &str, further: &str) -> String {
+    format!(
+        "version: 0.1\nlog: {{level: error, accesslog: {{disabled: true}}}}\nstorage: {{filesystem: {{rootdirectory: {}, maxthreads: 100}}, \
+         delete: {{enabled: true}}, cache: {{blobdescriptor: inmemory}}, maintenance: {{uploadpurging: {{enabled: false}}}}}}\n\
+         http: {{addr: \"{address}\"{http}}}\n{further}",
+        data.display()
+    )
 }
 
 fn olareg(program: &Path, scratch: &Path) -> Result<Server, String> {
