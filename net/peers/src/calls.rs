@@ -365,6 +365,7 @@ GET upstream-manifest?repository={repository}&digest={digest} Reader
 GET whole-image?repository={repository}&digest={digest} Reader
 HEAD blobs/{digest}?repository={repository} Filtered
 GET blobs/{digest}?repository={repository} Filtered
+GET other-repository?repository={repository}&digest={digest} Reader
 POST permit Guest
 POST permitted-fetch Guest
 POST layer-part ReaderInBody
