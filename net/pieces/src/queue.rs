@@ -17,8 +17,8 @@ use crate::place::Place;
 /// or moves to the end.
 pub const PREDECESSORS: usize = 6;
 
-/// The maximum number of tickets within [`BURST`]. Each hop adds the transfer time of one piece, so with more nodes it
-/// is faster to request pieces than to extend the chain.
+/// The maximum number of tickets within [`BURST`]. Each hop adds its latency and the time of a block or
+/// piece, so with more nodes it is faster to request pieces than to extend the chain.
 const TICKETS_MAX: usize = 80;
 /// The period to which `TICKETS_MAX` applies.
 const BURST: Duration = Duration::from_secs(10);

@@ -40,7 +40,7 @@ const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
 /// Falling back sooner would add load to the busiest member, and make further downloads fall back.
 const TURN_WITHIN: Duration = Duration::from_secs(90);
 
-/// How long the first piece may take to come down a chain. Each hop takes the time of one piece.
+/// How long the first piece may take to come down a chain. A hop takes up to the time of one piece.
 const FIRST_PIECE_WITHIN: Duration = Duration::from_secs(30);
 
 /// After this time without a new piece, all members are asked for the missing pieces, unless bytes arrive steadily.
