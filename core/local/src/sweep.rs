@@ -39,9 +39,10 @@ async fn sweep_uploads(local: &LocalStorage, quotas: &Quotas) -> Result<(), Erro
     let mut failed = None;
     let counted = quotas.uploads();
     let uploads = local.blobs.uploads().await?;
-    // Release the quota of uploads that ended unexpectedly, for example because the disk failed.
+    // End the reservations of uploads that are gone, for example because the disk failed. Such an upload may also have
+    // just become a blob, so its bytes count until the quota is summed up again.
     for id in counted.iter().filter(|id| uploads.iter().all(|upload| upload.id != **id)) {
-        quotas.release(id);
+        quotas.commit(id);
     }
     for upload in uploads {
         let kept_ms = match interrupted::digest_of(&upload) {
