@@ -3,6 +3,7 @@
 mod following;
 mod machines;
 mod mirroring;
+mod running;
 mod sites;
 
 use dockless_oci::{Digest, hex};

@@ -26,7 +26,10 @@ async fn a_site_keeps_what_is_pushed_and_its_server_knows_what_it_lacks() {
     let mut server = server();
     let (alice, bob) = (user(&server, "alice"), user(&server, "bob"));
     let pusher = server.client().with_login("alice", &alice);
-    let [first, second, third, other] = [1, 2, 3, 4].map(image);
+    let [first, second, third] = [1, 2, 3].map(image);
+    // Its eviction must leave the layer that it shares.
+    let other =
+        ImageBuilder::new(4).with_layers([&first, &image(4)].map(|one| one.layers[0].clone()).into()).build();
     pusher.push_image("alice/app", Some("v1"), &first).await;
     pusher.push_image("alice/app", Some("test"), &other).await;
 

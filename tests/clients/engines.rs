@@ -15,5 +15,6 @@ mod names;
 mod podman;
 mod relay;
 mod requests;
+mod running;
 mod saves;
 mod terms;

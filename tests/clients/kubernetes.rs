@@ -2,6 +2,7 @@
 
 mod lab;
 mod lazy;
+mod running;
 mod second_day;
 mod sharing;
 

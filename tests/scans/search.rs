@@ -47,3 +47,31 @@ async fn a_vulnerability_is_found_where_the_reader_may_pull() {
     }
     reader.get("/?q=CVE-2024-3094").header("accept", "text/html").send().await.expect(303);
 }
+
+#[tokio::test]
+async fn a_vulnerability_is_found_in_a_running_image_whose_tag_has_moved() {
+    let node = start(SCRIPTED);
+    let mut images = Vec::new();
+    for (name, severity) in [("idle:1", "LOW"), ("app:1", "HIGH")] {
+        images.push(push(&node, name, scripted(&trivy(&[("CVE-2024-3094", severity, "")]))).await);
+        scan(&node, name);
+    }
+    push(&node, "app:1", scripted(&trivy(&[]))).await;
+    let running = &images[1].manifest.digest;
+    let group =
+        json!({ "image": "r.lan/app:1", "digests": [running], "running": 1, "stopped": 0, "since_ms": 1 });
+    let report = json!({ "id": "1", "name": "edge-1", "groups": [group] });
+    node.client().post("/agent/v1/containers").body(report.to_string()).send().await.expect(200);
+
+    let found = on(&node.data(), &["vulnerable", "CVE-2024-3094", "--running", "--json"]).expect(0).json();
+    assert_eq!(repositories(&found), ["app"]);
+    assert_eq!(
+        (&found["findings"][0]["digest"], &found["findings"][0]["machines"]),
+        (&json!(running), &json!(["edge-1"]))
+    );
+    let table = on(&node.data(), &["vulnerable", "CVE-2024-3094", "--running"]).expect(0).stdout;
+    let page = node.client().get("/vulnerabilities?q=CVE-2024-3094&running=true").send().await.expect(200);
+    for text in [table, String::from_utf8(page.body.to_vec()).unwrap()] {
+        assert!(text.contains("runs on 1 machine: edge-1") && !text.contains("idle"), "{text}");
+    }
+}

@@ -136,12 +136,11 @@ impl AdminClient {
         }
     }
 
-    /// Like [`AdminClient::ask`]; the inner error is a refusal with the code `expected`.
-    pub(crate) async fn ask_unless<O: Typed<Body = NoBody>, T: Decoded<O::Answer>>(
+    /// Like [`AdminClient::ask`], but returns a refusal with the status 409 apart from other failures, with its code.
+    pub(crate) async fn ask_or_conflict<O: Typed<Body = NoBody>, T: Decoded<O::Answer>>(
         &mut self,
         request: Operation<O>,
-        expected: dockless_oci::ErrorCode,
-    ) -> Result<Result<T, Failure>, Failure> {
+    ) -> Result<Result<T, (dockless_oci::ErrorCode, Failure)>, Failure> {
         let (method, path) = self.target(&request);
         let (status, answer) = self.send(method, &path, Bytes::new()).await?;
         if status.is_success() {
@@ -149,10 +148,9 @@ impl AdminClient {
         }
         let body = serde_json::from_slice::<ErrorBody>(&answer);
         let failure = self.refusal(status, &answer);
-        if body.is_ok_and(|body| body.errors.iter().any(|error| error.code == expected)) {
-            Ok(Err(failure))
-        } else {
-            Err(failure)
+        match body.ok().and_then(|body| body.errors.into_iter().next()) {
+            Some(error) if status == StatusCode::CONFLICT => Ok(Err((error.code, failure))),
+            _ => Err(failure),
         }
     }
 

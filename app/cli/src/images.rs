@@ -10,6 +10,7 @@ pub(crate) mod ls;
 pub(crate) mod reach;
 pub(crate) mod rename;
 pub(crate) mod rm;
+pub(crate) mod running;
 pub(crate) mod scan;
 pub(crate) mod tag;
 pub(crate) mod tags;

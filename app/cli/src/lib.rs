@@ -29,7 +29,8 @@ use self::admin_client::addresses;
 use self::disk::{backup, du, fsck, garbage_collect, gc, prune, restore, storage};
 use self::host::{check, commit, kubernetes, mirror, mount, snapshotter, trust, volume};
 use self::images::{
-    about, bin, changes, files, history, inspect, ls, rename, rm, scan, tag, tags, unreserve, vulnerable,
+    about, bin, changes, files, history, inspect, ls, rename, rm, running, scan, tag, tags, unreserve,
+    vulnerable,
 };
 use self::members::{cluster, join, ndn, swarm};
 use self::node::{
@@ -129,6 +130,8 @@ enum Commands {
     Scan(scan::Scan),
     /// List the images that have a vulnerability, or a vulnerable package
     Vulnerable(vulnerable::Vulnerable),
+    /// List the images that have containers, and on which machines
+    Running(running::Running),
     /// Show the disk usage of repositories
     Du(du::Du),
     /// Copy images between this node and other registries
@@ -444,6 +447,7 @@ fn dispatch(command: Commands) -> Result<(), Failure> {
         Commands::About(about) => block_on(about.run()),
         Commands::Scan(scan) => block_on(scan.run()),
         Commands::Vulnerable(vulnerable) => block_on(vulnerable.run()),
+        Commands::Running(running) => block_on(running.run()),
         Commands::Tags(tags) => block_on(tags.run()),
         Commands::Inspect(inspect) => block_on(inspect.run()),
         Commands::Files(files) => block_on(files.run()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dockless_registry::access::Pattern;
 use dockless_registry::gc::retention::{self, Keep};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::ConfigError;
@@ -27,7 +27,11 @@ pub struct Retention {
     /// Patterns of the repositories.
     #[schemars(with = "Vec<String>")]
     pub repositories: Patterns,
-    /// The number of most recently pushed tags to keep.
+    /// Patterns of the tags to which the rule applies, such as `pr-*`. If not set, all tags.
+    #[schemars(with = "Option<Vec<String>>")]
+    #[serde(default, deserialize_with = "given_tags", skip_serializing_if = "Option::is_none")]
+    pub(crate) tags: Option<Patterns>,
+    /// The number of most recently pushed images whose tags are kept.
     #[serde(default)]
     pub(crate) keep_newest: usize,
     /// Tags that were pushed within this time.
@@ -45,6 +49,10 @@ pub struct Retention {
     pub untagged_after: Option<PeriodOrNever>,
 }
 
+fn given_tags<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Patterns>, D::Error> {
+    Patterns::of_tags(deserializer).map(Some)
+}
+
 impl Retention {
     /// Whether it has a condition for keeping tags.
     fn keeps_something(&self) -> bool {
@@ -54,8 +62,15 @@ impl Retention {
             || !self.keep_tags.is_empty()
     }
 
-    /// Refuses a rule that would delete every tag.
+    /// Refuses a rule that would delete every tag, or that contradicts itself.
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        if self.tags.is_some() && self.untagged_after.is_some() {
+            return Err(ConfigError::Contradiction(format!(
+                "the rule of `gc.retention` for `{}` has `tags`, which no untagged image matches; set `untagged_after` in \
+                 a rule without `tags`",
+                self.repositories
+            )));
+        }
         if self.keeps_something() || self.untagged_after.is_some() {
             return Ok(());
         }
@@ -69,6 +84,7 @@ impl Retention {
     /// The rules of the registry: one for each pattern.
     pub(crate) fn parts(&self) -> impl Iterator<Item = retention::Retention> {
         let keep = Keep {
+            among: self.tags.iter().flat_map(Patterns::iter).cloned().collect(),
             newest: self.keep_newest,
             pushed_within: self.keep_pushed_within.map(|period| period.0),
             pulled_within: self.keep_pulled_within.map(|period| period.0),
@@ -87,7 +103,7 @@ impl Retention {
 #[derive(clap::Args, Serialize)]
 #[group(skip)]
 pub struct KeepFlags {
-    /// retention: keep this many of the newest tags
+    /// retention: keep the tags of this many of the newest images
     #[arg(long, value_name = "N", requires = "name", group = "fields")]
     keep_newest: Option<u32>,
     /// retention: keep the tags that were pushed within this time, such as 30d

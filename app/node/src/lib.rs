@@ -13,6 +13,7 @@ mod bucket;
 mod certificates;
 mod cluster;
 mod comparison;
+mod containers;
 mod data;
 mod disk;
 pub mod drill;
@@ -175,6 +176,7 @@ async fn run_until_stopped(mut start: Start<'_>) -> Result<Ended, Failure> {
     let catch_up = ndn::CatchUp::new(services.swarm.clone(), live.clone());
     let _serving_ndn =
         ndn::serve(runtime, settings, registry, services.engine_sources(), access, catch_up.clone()).await?;
+    Box::pin(containers::ContainerReporter::start(&context, &services)).await;
     if let Some(work) = start.before_serving {
         work(runtime, settings, data).await;
     }

@@ -26,7 +26,7 @@ pub(super) struct Listening {
     wide: Vec<String>,
     /// The configured engines.
     engines: Vec<String>,
-    /// The engines that can be connected to.
+    /// The engines that can be connected to, and that share images.
     running_engines: Vec<String>,
     /// The paths of unix sockets that this node opened.
     sockets: Vec<PathBuf>,
@@ -38,9 +38,10 @@ impl Listening {
     /// Collects the addresses of the sockets, and checks whether the engines can be connected to.
     pub(super) async fn new(bound: &[Bound], objects: &[Bound], settings: &Settings) -> Self {
         let mut listening = Self::default();
+        let shares_images = settings.engine.share.as_ref().is_none_or(|patterns| !patterns.is_empty());
         for address in &settings.engine.addresses {
             listening.engines.push(address.to_string());
-            if UnixStream::connect(address.0.path()).await.is_ok() {
+            if shares_images && UnixStream::connect(address.0.path()).await.is_ok() {
                 listening.running_engines.push(address.to_string());
             }
         }

@@ -11,4 +11,4 @@ mod reporting;
 mod subscriber;
 
 pub(super) use self::directory::CacheDirectory;
-pub(super) use self::reporting::Reporting;
+pub(super) use self::reporting::{Reporting, own_id};

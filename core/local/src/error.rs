@@ -73,6 +73,12 @@ pub enum Error {
         /// The manifest.
         by: Digest,
     },
+    /// The deletion concerns an image of which this number of machines have containers.
+    #[error(
+        "this would delete an image that {}: `dockless running` shows where, and `dockless rm --force` deletes it",
+        crate::fleet::runs_on(*.0)
+    )]
+    Running(usize),
     /// A tagged index lists the manifest.
     #[error("the image with the tag {tag} needs this manifest: delete that tag or its index {index} first")]
     PlatformOfTag {

@@ -428,6 +428,7 @@ impl GarbageCollector {
             return Err(Error::NameUnknown);
         }
         self.uses.synchronize().await?;
+        self.local.fleet.load().await?;
         let pruner = self.pruner(fetcher, self.local.runtime.job(USAGE_JOB));
         let clock = &*self.local.runtime.clock;
         let key = |last: &Digest| format!("{repository}@{last}");
@@ -454,10 +455,13 @@ impl GarbageCollector {
 
     pub(crate) async fn space(self: &Arc<Self>, fetcher: Arc<dyn Fetch>) -> Result<Space, Error> {
         self.uses.synchronize().await?;
+        self.local.fleet.load().await?;
         let job = self.local.runtime.job(USAGE_JOB);
         let view = self.local.view()?.for_job(&job);
         let this = self.clone();
-        let work = move || Forecast::new(&view, &this.local.settings(), &*fetcher, &this.uses.log).space();
+        let work = move || {
+            Forecast::new(&view, &this.local.settings(), &*fetcher, &this.uses.log, &this.local.fleet).space()
+        };
         let (mut space, orphans) = self.local.runtime.blocking("forecast", work).await??;
         job.begin_step("unreferenced files measured", Some(orphans.len() as u64));
         for page in orphans.chunks(PAGE) {
@@ -641,6 +645,7 @@ impl<'a> Run<'a> {
         job: Job,
     ) -> Result<Self, Error> {
         gc.uses.synchronize().await?;
+        gc.local.fleet.load().await?;
         let local = &*gc.local;
         let now_ms = local.runtime.clock.unix_ms();
         let uploads = gc.open_uploads(wait, now_ms).await?;
@@ -743,7 +748,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Whether an entry is due for removal. For a manifest, pulls on this node and on other members count too.
+    /// Whether an entry is due for removal. For a manifest, its containers and its pulls on all members count too.
     async fn has_expired(&mut self, unused: &Unused) -> Result<bool, Error> {
         let local = self.local;
         let uses = &self.gc.uses;
@@ -756,10 +761,16 @@ impl<'a> Run<'a> {
         if !self.is_due(unused, last_use()?)? {
             return Ok(false);
         }
-        // Do not wait for the answers of absent members if the image was deleted, or if it is a replaced object of the
-        // object storage service. Otherwise nobody could free a full disk.
-        let was_deleted = unused.cause == UnusedCause::Released || is_bucket(repository);
-        if was_deleted || local.view()?.keeper(repository, digest)?.is_some() {
+        if is_bucket(repository) || local.view()?.keeper(repository, digest)?.is_some() {
+            return Ok(true);
+        }
+        self.inquiry.learn_containers(local).await?;
+        if local.fleet.runs(&local.view()?, repository, digest)? {
+            return Ok(false);
+        }
+        // Do not wait for the pulls on absent members if the image was deleted, nor for a replaced object of a bucket
+        // above. Otherwise nobody could free a full disk.
+        if unused.cause == UnusedCause::Released {
             return Ok(true);
         }
         // Otherwise the manifest must have become due within the time for which the pulls on all members are known.

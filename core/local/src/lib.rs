@@ -14,6 +14,7 @@ mod collector;
 mod content;
 mod error;
 mod fetch;
+pub mod fleet;
 pub mod gc;
 pub mod jobs;
 mod keep;

@@ -10,7 +10,7 @@ use dockless_meta::is_object_tag;
 use dockless_oci::{RepositoryName, Tag};
 use dockless_spans::IndexSettings;
 
-use crate::keep::Retention;
+use crate::keep::{RepositoryRules, Retention, RuleOrigin};
 
 /// How long a mirror keeps an untagged manifest that nobody pulls, and a bucket one that no object needs.
 const UNTAGGED_CACHE_KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -140,14 +140,26 @@ impl StorageSettings {
         })
     }
 
-    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry, and the
-    /// snapshots of a volume follow only rules that name `volumes/`.
+    /// The rules for the tags of a repository.
+    pub fn rules_of(&self, repository: &RepositoryName, is_mirrored: bool) -> RepositoryRules {
+        let applies = |rule: &&Retention| matches(rule, repository, is_mirrored);
+        let mut rules = RepositoryRules::default();
+        rules.add(RuleOrigin::File, self.retention.iter().filter(applies));
+        rules.add(RuleOrigin::Stored, self.shared_retention.iter().filter(applies));
+        for contested in &self.contested_retention {
+            rules.add(RuleOrigin::Contested, contested.iter().filter(applies));
+        }
+        // The rules of owners have no order.
+        for rule in self.owners_retention.iter().filter(applies) {
+            rules.add(RuleOrigin::Stored, std::iter::once(rule));
+        }
+        rules
+    }
+
+    /// The rules of a repository that do not choose tags by a pattern, as one. It decides about untagged manifests.
     pub fn retention_of(&self, repository: &RepositoryName, is_mirrored: bool) -> Option<Retention> {
-        let applies = |Retention { repositories, .. }: &&Retention| {
-            repositories.applies_to(repository.as_str(), RuleKind::Retention)
-                // A mirror needs a pattern with a literal first component, such as `docker.io/**`.
-                && (repositories.names_namespace() || !is_mirrored)
-        };
+        let applies =
+            |rule: &&Retention| rule.keep.among.is_empty() && matches(rule, repository, is_mirrored);
         let untagged_for = self.untagged_without_rule(repository, is_mirrored, false);
         let of_file = self.retention.iter().find(applies);
         let of_administrators = self.shared_retention.iter().find(applies);
@@ -179,6 +191,18 @@ impl StorageSettings {
     pub fn retention_rules(&self) -> impl Iterator<Item = &Retention> {
         self.retention.iter().chain(&self.shared_retention).chain(&self.owners_retention)
     }
+}
+
+/// Whether a rule is for a repository. A mirror follows only rules that name its upstream registry, and the snapshots of
+/// a volume follow only rules that name `volumes/`.
+fn matches(
+    Retention { repositories, .. }: &Retention,
+    repository: &RepositoryName,
+    is_mirrored: bool,
+) -> bool {
+    repositories.applies_to(repository.as_str(), RuleKind::Retention)
+        // A mirror needs a pattern with a literal first component, such as `docker.io/**`.
+        && (repositories.names_namespace() || !is_mirrored)
 }
 
 /// Whether a repository holds a bucket of the object storage service.

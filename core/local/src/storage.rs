@@ -39,6 +39,7 @@ use self::pushed::PushedFiles;
 use crate::actor::{Actor, Unsaved};
 use crate::cache::{Cache, LargeManifests};
 use crate::error::Error;
+use crate::fleet::Fleet;
 use crate::jobs::Jobs;
 use crate::settings::StorageSettings;
 use crate::statistics::{Statistics, TotalsCollector};
@@ -114,6 +115,8 @@ pub struct LocalStorage {
     pub pushed: Arc<PushedFiles>,
     pub interrupted: Arc<InterruptedDownloads>,
     pub jobs: Arc<Jobs>,
+    /// The containers of all machines.
+    pub fleet: Arc<Fleet>,
     /// Knows which tags were copied here without their push time.
     pub guessed_times: OnceLock<Weak<dyn GuessedTimes>>,
     pub expiry_observer: OnceLock<ExpiryObserver>,
@@ -154,7 +157,9 @@ impl LocalStorage {
         let statistics = Statistics::default();
         statistics.register(metrics);
         metrics.register_collector(Box::new(TotalsCollector(ledger.clone())));
+        let jobs = Jobs::new(runtime.clock.clone());
         Self {
+            fleet: Fleet::new(runtime.clone(), jobs.clone(), settings.data_directory.as_deref()),
             cache: Cache::new(settings.cache_bytes_max),
             large_manifests: LargeManifests::default(),
             open_uploads: OpenUploads::new(&runtime, settings.uploads_max),
@@ -162,7 +167,7 @@ impl LocalStorage {
             index_demand: IndexDemand::default(),
             pushed: PushedFiles::new(&runtime),
             interrupted: InterruptedDownloads::new(&runtime, blobs.clone()),
-            jobs: Jobs::new(runtime.clock.clone()),
+            jobs,
             guessed_times: OnceLock::new(),
             expiry_observer: OnceLock::new(),
             current_settings: ArcSwap::from_pointee(settings.clone()),

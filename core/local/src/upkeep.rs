@@ -52,6 +52,7 @@ impl Upkeep {
         metrics.register_collector(Box::new(SpaceCollector(Arc::downgrade(&quotas))));
         let uploads = Arc::new(Uploads { local: local.clone(), gc: gc.clone(), quotas: quotas.clone() });
         sweep::start(&uploads);
+        local.fleet.start(local.stopping());
         runtime.spawn("garbage collector", gc::run(Arc::downgrade(&gc), Arc::downgrade(fetcher)));
         scrub::start(&scrubber, Arc::downgrade(fetcher));
         Self { layers, gc, evictor, bin, quotas, scrubber, uploads }

@@ -20,6 +20,7 @@ use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
 use crate::replica::Replicas;
+use crate::running::RunningImages;
 
 pub use self::repository::Removed;
 
@@ -27,6 +28,7 @@ pub use self::repository::Removed;
 const NAMED_TAGS_MAX: usize = 1_000;
 
 /// Deletes from the whole registry, whichever members store the content.
+#[derive(Clone)]
 pub struct Deleter {
     pub(crate) local: Arc<LocalStorage>,
     pub(crate) fetcher: Arc<Fetcher>,
@@ -34,14 +36,36 @@ pub struct Deleter {
     pub(crate) pull_counts: Arc<PullCounts>,
     pub(crate) contents: Arc<Contents>,
     pub(crate) replicas: Arc<Replicas>,
+    pub(crate) running: Arc<RunningImages>,
+    /// Whether images that run are deleted too.
+    pub(crate) is_forced: bool,
 }
 
 impl Deleter {
+    /// A deleter that, if `is_forced`, also deletes images that run.
+    #[must_use]
+    pub fn forced(&self, is_forced: bool) -> Self {
+        Self { is_forced, ..self.clone() }
+    }
+
+    /// Fails with [`Error::Running`] unless the deletion is forced. Without a `reference` it is that of the repository.
+    async fn check_containers(
+        &self,
+        repository: &RepositoryName,
+        reference: Option<&Reference>,
+    ) -> Result<(), Error> {
+        if self.is_forced {
+            return Ok(());
+        }
+        self.local.writable()?;
+        self.running.check_deletion(repository, reference).await
+    }
+
     /// Deletes a tag, or a manifest with the tags that point to it.
     ///
     /// Fails with [`Error::TagChanged`] if the condition `only_if` is not met. Fails with [`Error::HeldElsewhere`] if
     /// only a source has the tag or manifest, because the content of sources cannot be deleted from here. Fails with
-    /// [`Error::PlatformOfTag`] if a tagged index lists the manifest.
+    /// [`Error::PlatformOfTag`] if a tagged index lists the manifest, and with [`Error::Running`] if the image runs.
     pub fn delete<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -49,6 +73,7 @@ impl Deleter {
         only_if: Option<TagCondition>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
+            self.check_containers(&context.repository, Some(reference)).await?;
             let deleted = match reference {
                 Reference::Tag(tag) => self.delete_tag_if(&context.repository, tag, only_if).await,
                 // The content of a digest never changes, so the condition can be checked here, without a race.

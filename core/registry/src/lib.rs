@@ -43,6 +43,7 @@ mod replica;
 mod reservation;
 mod reserved_names;
 mod retention;
+mod running;
 mod scan_writer;
 mod session;
 mod settings;
@@ -84,6 +85,7 @@ pub use replaced_tag::ReplacedTag;
 pub use replica::Replicas;
 pub use replica::copies::Lifetime;
 pub use retention::RetentionRules;
+pub use running::{Place, RunningImage, RunningImages, RunningList, machine_names};
 pub use scan_writer::ScanWriter;
 pub use session::{Session, Sessions};
 pub use settings::{DecryptionRule, PolicyMode, PolicyRule, ScanException, ScanPolicy, Settings};
@@ -118,7 +120,7 @@ pub use dockless_local::{
     Completeness, Copies, DeletedTags, Error, Freshness, FrozenVolumes, GuessedTimes, ImmutableTags,
     LatestBuild, Manifest, ManifestHead, Membership, Missing, Names, NamesError, PAGE_ITEMS_MAX, Page, Quota,
     QuotaUse, Requester, SMALL_BYTES_MAX, ScrubStatus, SharedKeys, StorageSettings, TagAnswers, Uploads,
-    VolumeSize, VolumeStorage, gc, is_bucket, scan, signature_subject, signature_tags,
+    VolumeSize, VolumeStorage, fleet, gc, is_bucket, scan, signature_subject, signature_tags,
 };
 pub use dockless_local::{KeptLists, Survey, VolumeOfMember};
 pub use dockless_meta::BinScope;

@@ -35,6 +35,7 @@ use crate::push_observer::PushObserver;
 use crate::recent_pushes::RecentPushes;
 use crate::replica::Replicas;
 use crate::retention::RetentionRules;
+use crate::running::RunningImages;
 use crate::scan_writer::ScanWriter;
 use crate::session::Sessions;
 use crate::settings::Settings;
@@ -174,7 +175,14 @@ impl Registry {
             observer: shared.push_observer.clone(),
             unacknowledged: shared.unacknowledged.clone(),
         });
+        let running = Arc::new(RunningImages {
+            local: local.clone(),
+            fetcher: fetcher.clone(),
+            contents: contents.clone(),
+        });
         let deleter = Arc::new(Deleter {
+            running,
+            is_forced: false,
             local: local.clone(),
             fetcher: fetcher.clone(),
             gc: gc.clone(),
@@ -291,6 +299,11 @@ impl Registry {
     /// Applies retention.
     pub fn retention(&self) -> &RetentionRules {
         &self.retention
+    }
+
+    /// Knows which images run where.
+    pub fn running(&self) -> &RunningImages {
+        &self.deleter.running
     }
 
     /// Collects garbage.

@@ -12,7 +12,7 @@ use dockless_contents::jobs::RepositoryQuestion;
 use dockless_contents::{Contents, Holders, TaggedImage};
 use dockless_fetch::{Deletion, Fetcher};
 use dockless_local::gc::bin::LocalBin;
-use dockless_local::gc::retention::Pruned;
+use dockless_local::gc::retention::{Pruned, RepositoryRules};
 use dockless_local::gc::uses::Uses;
 use dockless_local::gc::{COLLECTION_JOB, GarbageCollector, USAGE_JOB};
 use dockless_local::{Error, GuessedTimes, Keep, LocalStorage, Retention, StorageSettings};
@@ -159,13 +159,13 @@ impl RetentionRules {
         Box::pin(async move {
             let present = self.local.settings();
             let is_mirrored = self.fetcher.sources.is_mirrored(repository);
-            let rule = other.retention_of(repository, is_mirrored);
+            let rules = other.rules_of(repository, is_mirrored);
             let loses_protection =
                 present.has_immutable(repository) && present.immutable_tags != other.immutable_tags;
-            if rule.is_none() {
+            if rules.is_empty() {
                 return Ok(Vec::new());
             }
-            let is_same_rule = rule == present.retention_of(repository, is_mirrored);
+            let is_same_rule = rules == present.rules_of(repository, is_mirrored);
             if is_same_rule && !loses_protection {
                 return Ok(Vec::new());
             }
@@ -190,7 +190,7 @@ impl RetentionRules {
         tag: &Tag,
         pushed_ms: u64,
     ) -> Result<bool, Error> {
-        if self.rule_of(repository).is_none() {
+        if self.rules_of(repository).is_empty() {
             return Ok(false);
         }
         let _incomplete = self.fetcher.names.refresh_list(repository).await;
@@ -203,7 +203,13 @@ impl RetentionRules {
             .await?
     }
 
-    /// The retention rule of a repository. A mirror follows only rules that name its upstream registry.
+    /// All rules for the tags of a repository. A mirror follows only rules that name its upstream registry.
+    #[must_use]
+    pub fn rules_of(&self, repository: &RepositoryName) -> RepositoryRules {
+        self.local.settings().rules_of(repository, self.fetcher.sources.is_mirrored(repository))
+    }
+
+    /// Those of [`RetentionRules::rules_of`] that do not choose tags by a pattern, as one.
     #[must_use]
     pub fn rule_of(&self, repository: &RepositoryName) -> Option<Retention> {
         self.local.settings().retention_of(repository, self.fetcher.sources.is_mirrored(repository))
@@ -226,7 +232,7 @@ impl RetentionRules {
         let Some(TaggedImage { digest, until_ms: Some(at_ms), .. }) = history.first() else {
             return Ok(None);
         };
-        let has_retention = self.rule_of(repository).is_some();
+        let has_retention = !self.rules_of(repository).is_empty();
         let times = if has_retention { self.local.guessed_times.get().and_then(Weak::upgrade) } else { None };
         let is_guessed = match times {
             Some(times) => times.is_guessed(repository, tag, digest)?,

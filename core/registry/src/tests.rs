@@ -12,6 +12,7 @@ mod manifests;
 mod model;
 mod mounts;
 mod retention;
+mod running;
 mod scans;
 mod sources;
 mod space;

@@ -176,6 +176,9 @@ pub struct Purged {
     /// The same for those that have been silent for over ten minutes, and may be gone for good.
     #[serde(default)]
     pub absent_caches: Vec<String>,
+    /// The machines that still have containers of these images.
+    #[serde(flatten)]
+    pub running: crate::running::RunsOn,
     /// The number of further items of each list.
     #[serde(default)]
     pub omitted: OmittedFromPurge,

@@ -21,6 +21,7 @@ pub mod replication;
 pub mod repositories;
 pub mod route;
 pub mod rules;
+pub mod running;
 pub mod scans;
 pub mod settings;
 pub mod storage;

@@ -21,7 +21,7 @@ use crate::declaration::Requirement::{
 use crate::declaration::{NoBody, Parameter, Untyped, flag, text};
 use crate::{
     accounts, activity, agents, bin, caches, guests, images, node, nodes, prefetch, replication,
-    repositories, scans, settings, storage, volumes,
+    repositories, running, scans, settings, storage, volumes,
 };
 
 const N: Parameter = Parameter {
@@ -39,6 +39,7 @@ const ARCHITECTURE: Parameter =
 const REPOSITORY: Parameter = text("repository", "The repository").required();
 const VERSION: Parameter = text("version", "The version that the stored settings must have");
 const DRY_RUN: Parameter = flag("dry_run", "Only show the change and its effects");
+const FORCE: Parameter = flag("force", "Even if it has an image that runs");
 const UPLOAD: Parameter = text("id", "Only the upload with this id");
 const UPLOADS_OF: Parameter = text("user", "Only those of this user");
 const UPLOADS_TO: Parameter = text("repository", "Only those to this repository");
@@ -61,7 +62,7 @@ operations! {
 
     /// Delete a repository with all its tags, manifests and blobs. Ask again until `complete` is true
     DeleteRepository() = Delete "/repositories", Repository(Delete);
-        [text("name", "The repository").required()]
+        [text("name", "The repository").required(), FORCE]
         NoBody => repositories::RemovedRepository;
 
     /// Free the name of a removed repository, so that it can stand for a repository of Docker Hub again
@@ -115,10 +116,12 @@ operations! {
 
     /// Delete a tag. Its manifest stays
     DeleteTag(repository, tag) = Delete "/repositories/{repository}/tags/{tag}", Repository(Delete);
+        [FORCE]
         NoBody => repositories::Removed;
 
     /// Delete a manifest and all tags that point to it
     DeleteManifest(repository, digest) = Delete "/repositories/{repository}/manifests/{digest}", Repository(Delete);
+        [FORCE]
         NoBody => repositories::Removed;
 
     /// Delete a blob that no manifest of the repository references
@@ -151,9 +154,24 @@ operations! {
         [
             text("q", "The id of a vulnerability, or text that the name of its package must have").required(),
             text("severity", "The lowest severity that is listed"),
+            flag("running", "Whether to search the images that run instead, with or without a tag"),
             AFTER,
         ]
         NoBody => scans::Vulnerable;
+
+    /// List the images that have containers on some machine, and that the caller may pull
+    ListRunning() = Get "/running", List;
+        [
+            text("repository", "Only those of this repository"),
+            text("reference", "Only the image of this tag or digest, and the earlier ones of the tag; needs `repository`"),
+            AFTER,
+        ]
+        NoBody => running::Running;
+
+    /// Forget the containers of a machine, until it reports again
+    ForgetMachine() = Delete "/running", Administrator;
+        [text("machine", "Its name").required()]
+        NoBody => running::ForgottenMachines;
 
     /// List the images that a tag has named and that still exist, the latest first
     ShowHistory(repository, tag) = Get "/repositories/{repository}/history/{tag}", Repository(Pull);

@@ -102,11 +102,12 @@ pub static KINDS: [Kind; 9] = [
         own: Some("retention"),
         title: "Retention",
         noun: "retention rule",
-        about: "A rule deletes the tags that meet none of its conditions. Immutable tags always stay.",
+        about: "A rule deletes the tags that meet none of its conditions. Immutable tags, and images that run, always stay.",
         fields: &[
             NAME,
             REPOSITORIES,
-            field("keep_newest", Number, "Keep this many of the newest tags", "10"),
+            field("tags", Words, "Only for tags called", "pr-*"),
+            field("keep_newest", Number, "Keep this many of the newest images", "10"),
             field("keep_pushed_within", Text, "Keep tags pushed within", "30d"),
             field("keep_pulled_within", Text, "Keep tags pulled within", "90d"),
             field("keep_tags", Words, "Keep tags called", "v* latest"),
@@ -292,7 +293,10 @@ impl Kind {
 pub struct RetentionRule {
     /// The repositories to which it applies.
     pub repositories: Pattern,
-    /// The number of most recently pushed tags that are kept.
+    /// The tags to which it applies; empty for all.
+    #[serde(default)]
+    pub tags: Vec<Pattern>,
+    /// The number of most recently pushed images whose tags are kept.
     pub keep_newest: usize,
     /// Tags that were pushed within this time are kept.
     pub keep_pushed_within_ms: Option<u64>,
@@ -306,10 +310,11 @@ pub struct RetentionRule {
 
 impl From<&Retention> for RetentionRule {
     fn from(Retention { repositories, keep }: &Retention) -> Self {
-        let Keep { newest, pushed_within, pulled_within, tags, untagged_for } = keep;
+        let Keep { among, newest, pushed_within, pulled_within, tags, untagged_for } = keep;
         let whole_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         Self {
             repositories: repositories.clone(),
+            tags: among.clone(),
             keep_newest: *newest,
             keep_pushed_within_ms: pushed_within.map(whole_ms),
             keep_pulled_within_ms: pulled_within.map(whole_ms),

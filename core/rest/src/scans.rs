@@ -96,7 +96,7 @@ impl Vulnerable {
     /// The findings as rows of CSV (RFC 4180).
     pub fn csv_rows(&self) -> String {
         let mut text = String::new();
-        for Finding { repository, tags, digest, platform, vulnerability } in &self.findings {
+        for Finding { repository, tags, digest, platform, vulnerability, .. } in &self.findings {
             let tags = Vec::from_iter(tags.iter().map(Tag::as_str)).join(" ");
             let cells = [
                 repository.as_str(),
@@ -127,11 +127,14 @@ fn csv_cell(text: &str) -> String {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     pub repository: RepositoryName,
-    /// The tags of the image. Above 10,000 tags, the finding is repeated for the rest.
+    /// The tags of the image; one that runs may have none. Above 10,000 tags, the finding is repeated for the rest.
     pub tags: Vec<Tag>,
     /// The manifest that they name.
     pub digest: Digest,
     /// The platform that has the vulnerability, if the manifest is an index.
     pub platform: Option<String>,
     pub vulnerability: Vulnerability,
+    /// The machines that have containers of the image.
+    #[serde(flatten)]
+    pub running: crate::running::RunsOn,
 }

@@ -104,8 +104,11 @@ pub struct Deleted {
 /// What garbage collection will do in a repository.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
-    /// The retention rule that applies.
+    /// The retention rule that applies, unless one of `rules_for_tags` comes before it.
     pub rule: Option<RetentionRule>,
+    /// The rules that apply only to some tags.
+    #[serde(default)]
+    pub rules_for_tags: Vec<RetentionRule>,
     /// A page, sorted by digest. The last digest is the `after` of the next page.
     pub manifests: Vec<PlannedManifest>,
 }
@@ -133,7 +136,7 @@ pub struct PlannedManifest {
 pub struct Prune {
     /// The repository.
     pub repository: RepositoryName,
-    /// The number of most recently pushed tags that are kept.
+    /// The number of most recently pushed images whose tags are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep: Option<usize>,
     /// Tags that were pushed within this time are kept as well.
@@ -155,6 +158,9 @@ pub struct Pruned {
     pub removed: Vec<Tag>,
     /// The number of tags that are kept.
     pub kept: u64,
+    /// Those that are kept only because their image runs, each with the number of machines.
+    #[serde(default)]
+    pub running: std::collections::BTreeMap<Tag, usize>,
     /// The manifests without a tag that were deleted, or would be. Their platforms and referrers are not listed.
     pub untagged: Vec<Digest>,
     /// The size of the files that were deleted with them.

@@ -112,7 +112,7 @@ agents:
     configure: true       # write hosts.toml for each name and upstream
     configPath: /etc/containerd/certs.d   # containerd's `config_path`
     share: null           # serve the layers that containerd has, and keep no copy; if null: yes without a cluster
-    socket: /run/containerd/containerd.sock
+    socket: /run/containerd/containerd.sock   # also tells the servers what runs, so that retention keeps it; "" does not
     root: /var/lib/containerd
   cleanUp: true           # once the agents are gone, undo what this release has changed on the machines
   config: ""

@@ -162,6 +162,7 @@ fn result_of_purge(call: &Call<'_>, repository: &RepositoryName, done: dockless_
         missing: shown(call, done.missing),
         pending_caches,
         absent_caches,
+        running: crate::running::runs_on(call, done.machines),
         omitted,
     }
 }

@@ -12,8 +12,8 @@ use http::{Method, Response};
 
 use super::{
     Node, accounts, audit, backup, bin, changes, digest, files, gc, inspect, jobs, json, nodes, openapi,
-    overview, own_rules, page, prefetch, problems, pulls, repositories, repository, scans, settings, sources,
-    status, stored, tag, uploads, volumes, vulnerable,
+    overview, own_rules, page, prefetch, problems, pulls, repositories, repository, running, scans, settings,
+    sources, status, stored, tag, uploads, volumes, vulnerable,
 };
 
 /// Finds the operation for a path below `/api/v1` or `/admin/v1`.
@@ -86,6 +86,8 @@ pub fn answer<'a>(
             O::FindVulnerable => {
                 json::<op::FindVulnerable>(&vulnerable::find(call, call.query.get("after")).await?)
             }
+            O::ListRunning => json::<op::ListRunning>(&Box::pin(running::answer(call)).await?),
+            O::ForgetMachine => json::<op::ForgetMachine>(&Box::pin(running::forget(call)).await?),
             O::ShowHistory => {
                 json::<op::ShowHistory>(&changes::history(call, &name()?, &tag(route.part("tag"))?).await?)
             }

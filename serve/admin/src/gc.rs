@@ -1,5 +1,6 @@
 //! Garbage collection and its plan, pruning, and deleting repositories.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dockless_common::body::response::ResponseBody;
@@ -86,20 +87,30 @@ pub(super) async fn plan(registry: &Registry, query: &Query) -> Result<Response<
         reason: planned.reason,
     });
     let rule = registry.retention().rule_of(&repository).as_ref().map(RetentionRule::from);
-    json::<op::PlanCollection>(&Plan { rule, manifests: manifests.collect() })
+    let rules_for_tags =
+        registry.retention().rules_of(&repository).for_some_tags().map(RetentionRule::from).collect();
+    json::<op::PlanCollection>(&Plan { rule, rules_for_tags, manifests: manifests.collect() })
 }
 
 /// `POST prune`
 pub(super) async fn prune(call: &mut Call<'_>) -> Result<Response<ResponseBody>, ApiError> {
     let Prune { repository, keep, older_than_ms, untagged_ms, dry_run } = read::<op::Prune>(call).await?;
     call.require(&repository, Action::Delete)?;
-    let mut answer = Pruned { repository, removed: Vec::new(), kept: 0, untagged: Vec::new(), bytes: 0 };
+    let mut answer = Pruned {
+        repository,
+        removed: Vec::new(),
+        kept: 0,
+        running: BTreeMap::new(),
+        untagged: Vec::new(),
+        bytes: 0,
+    };
     let (registry, repository) = (call.registry, &answer.repository);
     if keep.is_some() || older_than_ms.is_some() || untagged_ms.is_none() {
         let pushed_within = older_than_ms.map(Duration::from_millis);
         let keep = Keep { newest: keep.unwrap_or(0), pushed_within, ..Keep::default() };
         let pruned = registry.retention().prune(repository, keep, dry_run).await?;
         (answer.removed, answer.kept) = (pruned.removed, pruned.kept);
+        answer.running = pruned.running.into_iter().collect();
     } else {
         answer.kept = registry.contents().repository(repository).await?.complete()?.0.tag_count()?;
     }
@@ -116,7 +127,8 @@ pub(super) async fn remove_repository(
     query: &Query,
 ) -> Result<Response<ResponseBody>, ApiError> {
     let repository = super::repository(query.get("name").unwrap_or_default())?;
-    let removed = registry.deleter().delete_repository(&repository, RUN_MAX).await?;
+    let removed =
+        registry.deleter().forced(super::is_forced(query)).delete_repository(&repository, RUN_MAX).await?;
     json::<op::DeleteRepository>(&RemovedRepository {
         repository,
         manifests: removed.manifests,

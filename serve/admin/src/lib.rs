@@ -26,6 +26,7 @@ mod prefetch;
 pub mod problems;
 mod pulls;
 pub mod repositories;
+pub mod running;
 pub mod scans;
 pub mod settings;
 mod sources;
@@ -134,6 +135,11 @@ fn repository(text: &str) -> Result<RepositoryName, ApiError> {
 
 fn tag(text: &str) -> Result<Tag, ApiError> {
     Tag::parse(text).map_err(|error| ApiError::bad(ErrorCode::TagInvalid, error.to_string()))
+}
+
+/// Whether a deletion is to include images that run.
+fn is_forced(query: &Query) -> bool {
+    query.get("force") == Some("true")
 }
 
 /// The page size, and the item after which the page begins.

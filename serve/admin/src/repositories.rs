@@ -249,7 +249,8 @@ pub(super) async fn remove(
     repository: RepositoryName,
     reference: &Reference,
 ) -> Result<Removed, ApiError> {
-    call.registry.deleter().delete(&call.context(&repository), reference, None).await?;
+    let deleter = call.registry.deleter().forced(super::is_forced(&call.query));
+    deleter.delete(&call.context(&repository), reference, None).await?;
     Ok(Removed { repository, removed: true })
 }
 

@@ -1,4 +1,5 @@
-//! Finds a vulnerability or package in the stored scans of all tagged images that the caller may pull.
+//! Finds a vulnerability or package in the stored scans of all tagged images that the caller may pull, or of those that
+//! run.
 //!
 //! There is no index: a page reads the results of one image after the other, by repository and digest, until it is full
 //! or its time is over. Its `next` is the last repository, with `@` and the last finished digest if that repository is
@@ -15,10 +16,11 @@ use dockless_common::error::ApiError;
 use dockless_oci::{Digest, ErrorCode, RepositoryName, Tag};
 use dockless_registry::access::Action;
 use dockless_registry::scans::{ImageTags, Severity, Vulnerability};
-use dockless_registry::{Error, SearchTerms, signature_subject};
+use dockless_registry::{Error, Page, SearchTerms, signature_subject};
 use dockless_rest::scans::{Finding, Vulnerable};
 use dockless_runtime::BoxFuture;
 
+use crate::running;
 use crate::scans::lowest_severity;
 
 /// After this time, a page ends with its current image.
@@ -48,9 +50,11 @@ struct Search<'a> {
     bytes: usize,
     /// The mark of the image within which the previous page has ended, and the place in it.
     resumed: Option<(&'a str, usize)>,
+    /// The images that run, if only these are searched.
+    running: Option<BTreeMap<RepositoryName, BTreeSet<Digest>>>,
 }
 
-/// `GET vulnerabilities?q=&severity=`, for the page that begins `after` the `next` of another.
+/// `GET vulnerabilities?q=&severity=&running=`, for the page that begins `after` the `next` of another.
 pub fn find<'a>(call: &'a Call<'a>, after: Option<&'a str>) -> BoxFuture<'a, Result<Vulnerable, ApiError>> {
     Box::pin(async move {
         let sought = call.query.get("q").unwrap_or_default().trim().to_lowercase();
@@ -67,16 +71,20 @@ pub fn find<'a>(call: &'a Call<'a>, after: Option<&'a str>) -> BoxFuture<'a, Res
             page: Vulnerable::default(),
             bytes: 0,
             resumed: None,
+            running: None,
         };
         let after = after.filter(|after| !after.is_empty());
         let last = after.map(|after| after.split('@').next().unwrap_or(after));
-        let (found, completeness) = call
-            .registry
-            .contents()
-            .search(&call.caller, &SearchTerms::default(), Some(REPOSITORIES_MAX), last)
-            .await?
-            .with_gap();
-        search.page.gaps.extend(completeness.err().map(|error| error.to_string()));
+        let found = if call.query.get("running") == Some("true") {
+            search.running_repositories(last).await?
+        } else {
+            let terms = SearchTerms::default();
+            let listed =
+                call.registry.contents().search(&call.caller, &terms, Some(REPOSITORIES_MAX), last).await?;
+            let (found, completeness) = listed.with_gap();
+            search.page.gaps.extend(completeness.err().map(|error| error.to_string()));
+            found
+        };
         if let Some(cursor) = after
             && let Some((name, rest)) = cursor.split_once('@')
         {
@@ -97,6 +105,24 @@ pub fn find<'a>(call: &'a Call<'a>, after: Option<&'a str>) -> BoxFuture<'a, Res
 }
 
 impl Search<'_> {
+    /// Limits the search to the images that run. Returns their repositories that come after `last`.
+    async fn running_repositories(&mut self, last: Option<&str>) -> Result<Page<RepositoryName>, Error> {
+        let list = running::visible(self.call, None).await?;
+        self.page.gaps.extend(list.gaps);
+        let mut running = BTreeMap::<_, BTreeSet<_>>::new();
+        for image in list.images.into_keys() {
+            match image.repository {
+                Some(repository) => drop(running.entry(repository).or_default().insert(image.digest)),
+                // The first page counts the images of other registries.
+                None if last.is_none() => self.page.unscanned += 1,
+                None => {}
+            }
+        }
+        let items = running.keys().filter(|name| Some(name.as_str()) > last).cloned().collect();
+        self.running = Some(running);
+        Ok(Page { items, next: None })
+    }
+
     fn has_room(&self) -> bool {
         self.page.findings.len() < FINDINGS_MAX && self.bytes < PAGE_BYTES
     }
@@ -108,7 +134,7 @@ impl Search<'_> {
     }
 
     fn key(&self, cursor: &str) -> String {
-        format!("{cursor} {}", self.sought)
+        format!("{cursor} {} {}", self.running.is_some(), self.sought)
     }
 
     /// Ends the page within a repository.
@@ -122,7 +148,8 @@ impl Search<'_> {
     /// Searches the images whose digests come after `last`. `kept` has them if the previous page has read them.
     async fn repository(&mut self, name: &RepositoryName, last: &str, kept: Option<ImageTags>) {
         let registry = self.call.registry;
-        let is_cache = registry.is_mirrored(name) && !registry.scans().has_scans(name);
+        let is_cache =
+            self.running.is_none() && registry.is_mirrored(name) && !registry.scans().has_scans(name);
         if is_cache || dockless_registry::is_bucket(name) || !self.call.caller.may(name, Action::Pull) {
             return;
         }
@@ -141,7 +168,11 @@ impl Search<'_> {
                     self.end_at(format!("{name}@{finished}/{place}"), &images);
                     return;
                 }
-                Err(error) => self.page.gaps.push(format!("{name}:{}: {error}", tags[0])),
+                Err(error) => {
+                    let image =
+                        tags.first().map_or(format!("{name}@{digest}"), |tag| format!("{name}:{tag}"));
+                    self.page.gaps.push(format!("{image}: {error}"));
+                }
             }
             finished = digest.as_str();
             if self.is_page_full() {
@@ -158,8 +189,9 @@ impl Search<'_> {
         // This fetches the tags that other members have.
         let (_, completeness) = self.call.registry.contents().repository(name).await?.with_gap();
         self.page.gaps.extend(completeness.err().map(|error| format!("{name}: {error}")));
+        let running = self.running.as_ref().map(|running| running.get(name).cloned().unwrap_or_default());
         let (view, name) = (self.call.registry.stored().view()?, name.clone());
-        let read = move || {
+        let read = move || -> Result<ImageTags, Error> {
             let mut images = BTreeMap::<Digest, Vec<Tag>>::new();
             let mut last = None::<Tag>;
             loop {
@@ -171,7 +203,13 @@ impl Search<'_> {
                 }
             }
         };
-        self.call.runtime.blocking("tags of a repository", read).await?
+        let tagged = self.call.runtime.blocking("tags of a repository", read).await??;
+        let Some(running) = running else { return Ok(tagged) };
+        let tags_of = |digest: &Digest| {
+            let place = tagged.binary_search_by_key(&digest, |(tagged, _)| tagged);
+            place.map_or_else(|_| Vec::new(), |place| tagged[place].1.clone())
+        };
+        Ok(running.iter().map(|digest| (digest.clone(), tags_of(digest))).collect())
     }
 
     /// Adds the findings of an image. Returns `MARK/PLACE` if the page has no room for all of them.
@@ -201,7 +239,12 @@ impl Search<'_> {
             }
         }
         // Each entry of the lists has one place for each part of the tags.
-        let parts = tags.len().div_ceil(FINDING_TAGS_MAX);
+        let mut tag_lists = Vec::from_iter(tags.chunks(FINDING_TAGS_MAX));
+        if tag_lists.is_empty() {
+            tag_lists.push(&[]);
+        }
+        let parts = tag_lists.len();
+        let running = running::machines_of(self.call, repository, digest).await?;
         let mut entries_before = 0;
         for (number, (row, result)) in lists.iter().enumerate() {
             // Earlier pages have finished this list, so it is not parsed again.
@@ -225,7 +268,7 @@ impl Search<'_> {
                 {
                     continue;
                 }
-                let places = ((entries_before + at) * parts..).zip(tags.chunks(FINDING_TAGS_MAX));
+                let places = ((entries_before + at) * parts..).zip(&tag_lists);
                 for (place, tags) in places.filter(|(place, _)| *place >= start) {
                     if !self.has_room() {
                         return Ok(Some(format!("{}/{place}", mark.hex())));
@@ -236,6 +279,7 @@ impl Search<'_> {
                         digest: digest.clone(),
                         platform: row.platform.clone(),
                         vulnerability: vulnerability.clone(),
+                        running: running.clone(),
                     });
                 }
             }

@@ -12,7 +12,7 @@ pub enum Subject {
     Node,
     /// It reads or deletes in the registry.
     Registry,
-    /// It adds to the registry.
+    /// It adds to the registry, or needs the reports of containers, which only members have.
     Addition,
 }
 
@@ -34,7 +34,9 @@ impl Subject {
         use Operation as O;
         let declaration = operation.declaration();
         match (operation, declaration.requires) {
-            (O::AdoptBlob | O::RenameRepository | O::CancelRename, _) => Self::Addition,
+            (O::AdoptBlob | O::RenameRepository | O::CancelRename | O::ListRunning | O::ForgetMachine, _) => {
+                Self::Addition
+            }
             _ if declaration.path.starts_with("/volumes") => Self::Node,
             (
                 O::CancelUploads | O::Collect | O::ShowStatus | O::ShowTrust | O::ListEngines | O::ListCaches,

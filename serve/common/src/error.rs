@@ -139,6 +139,7 @@ impl From<Error> for ApiError {
             Error::Denied(_) => (Status::FORBIDDEN, Code::Denied),
             Error::TagChanged => (Status::PRECONDITION_FAILED, Code::TagChanged),
             Error::TagImmutable => (Status::CONFLICT, Code::TagImmutable),
+            Error::Running(_) => (Status::CONFLICT, Code::Denied),
             Error::TooManyTags { .. } => (Status::URI_TOO_LONG, Code::TagInvalid),
             // The status that the specification defines for an impossible deletion. Its conformance suite rejects
             // `400`.

@@ -1,6 +1,7 @@
 //! Deleting a tag, manifests or a repository, after a question.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::time::Duration;
 
 use dockless_common::body::response::ResponseBody;
@@ -11,7 +12,8 @@ use dockless_common::telemetry::audit::Concerns;
 use dockless_common::telemetry::details::Details;
 use dockless_oci::{Digest, ErrorCode, Reference, RepositoryName};
 use dockless_registry::access::Action;
-use dockless_registry::{Actor, Error};
+use dockless_registry::fleet::runs_on;
+use dockless_registry::{Actor, Deleter, Error};
 use dockless_rest::operations as op;
 use http::{Response, StatusCode};
 use maud::html;
@@ -19,7 +21,7 @@ use maud::html;
 use super::form::Done;
 use super::frame::{page, repository_path, short, with_query};
 use super::tags::ROWS_MAX;
-use super::{ImageName, Visit, html as respond, see_other};
+use super::{ImageName, Visit, html as respond, running, see_other};
 
 /// How long one request deletes. What is left then is deleted when the form is sent again.
 const RUN_MAX: Duration = Duration::from_secs(20);
@@ -85,10 +87,18 @@ pub(super) async fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Api
             ("repository", name.to_string(), repository_path(name), "All its tags and images are deleted.")
         }
     };
+    let reference = if let Target::Image(image) = &target { Some(&image.reference) } else { None };
+    let machines = machines_that_need(visit, target.repository(), reference).await?;
     let content = html! {
         h1 { "Delete " (name) "?" }
         p { (consequence) }
+        @if machines > 0 {
+            p class="note bad" role="status" {
+                "This deletes an image that " (runs_on(machines)) ". Its containers cannot be started on another machine then."
+            }
+        }
         form method="post" action="/delete" class="row" {
+            @if machines > 0 { input type="hidden" name="force" value=(name); }
             input type="hidden" name=(field) value=(name);
             button class="danger" { "Delete" }
             a class="button" href=(back) { "Keep it" }
@@ -97,27 +107,51 @@ pub(super) async fn ask(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Api
     Ok(respond(StatusCode::OK, page(visit, "Delete", &content)))
 }
 
+/// The number of machines from whose containers a deletion would take an image.
+async fn machines_that_need(
+    visit: &Visit<'_>,
+    repository: &RepositoryName,
+    reference: Option<&Reference>,
+) -> Result<usize, Error> {
+    match visit.call.registry.running().check_deletion(repository, reference).await {
+        Err(Error::Running(machines)) => Ok(machines),
+        checked => checked.map(|()| 0),
+    }
+}
+
 pub(super) async fn send(visit: &mut Visit<'_>) -> Result<Response<ResponseBody>, ApiError> {
-    let target = Target::read(&visit.form().await?)?;
+    let form = visit.form().await?;
+    let target = Target::read(&form)?;
     visit.permit(op::DeleteRepository::at().with("name", target.repository())).await?;
     let now_ms = visit.call.runtime.clock.unix_ms();
-    let response = Actor::deleting_at(now_ms).run(delete(visit, &target, now_ms)).await?;
+    let response = Actor::deleting_at(now_ms).run(delete(visit, &target, &form, now_ms)).await?;
     Ok(Concerns::repository(response, target.repository().as_str()))
 }
 
-async fn delete(visit: &Visit<'_>, target: &Target, now_ms: u64) -> Result<Response<ResponseBody>, ApiError> {
+/// Deletes what runs only if the question has said so, which the field `force` of the form tells.
+fn deleter(visit: &Visit<'_>, form: &Query, name: &dyn Display) -> Deleter {
+    let name = name.to_string();
+    visit.call.registry.deleter().forced(form.all("force").any(|shown| shown == name))
+}
+
+async fn delete(
+    visit: &Visit<'_>,
+    target: &Target,
+    form: &Query,
+    now_ms: u64,
+) -> Result<Response<ResponseBody>, ApiError> {
     let call = &visit.call;
     let confirm = |path: &str| Done::undoable(visit, path, target.repository(), now_ms);
     match target {
-        Target::Image(ImageName { repository, reference }) => {
-            call.registry.deleter().delete(&call.context(repository), reference, None).await?;
+        Target::Image(image @ ImageName { repository, reference }) => {
+            deleter(visit, form, image).delete(&call.context(repository), reference, None).await?;
             Ok(confirm(&repository_path(repository)))
         }
         Target::Selection(name, digests) => {
-            Ok(Box::pin(delete_selection(visit, name, digests, now_ms)).await)
+            Ok(Box::pin(delete_selection(visit, name, digests, form, now_ms)).await)
         }
         Target::Repository(name) => {
-            let removed = call.registry.deleter().delete_repository(name, RUN_MAX).await?;
+            let removed = deleter(visit, form, name).delete_repository(name, RUN_MAX).await?;
             let rest = || with_query("/delete", &[("repository", name.as_str())]);
             Ok(if removed.complete { confirm("/") } else { see_other(&rest()) })
         }
@@ -132,8 +166,11 @@ async fn ask_about_selection(
     let (view, _) = visit.call.registry.contents().repository(name).await?.complete()?;
     // Tags are content, which only those who may pull get to see.
     let limit = if visit.call.caller.may(name, Action::Pull) { TAGS_MAX + 1 } else { 0 };
-    let images = digests.iter().map(|digest| Ok((digest, view.tags_of(digest, limit)?)));
-    let images = images.collect::<Result<Vec<_>, Error>>()?;
+    let mut images = Vec::new();
+    for digest in digests {
+        let machines = machines_that_need(visit, name, Some(&Reference::Digest(digest.clone()))).await?;
+        images.push((digest, view.tags_of(digest, limit)?, machines));
+    }
     let back = format!("{}#tags", repository_path(name));
     let content = html! {
         @if images.is_empty() {
@@ -145,14 +182,16 @@ async fn ask_about_selection(
             form method="post" action="/delete" {
                 input type="hidden" name="from" value=(name);
                 ul class="list" {
-                    @for (digest, tags) in &images {
+                    @for (digest, tags, machines) in &images {
                         li {
                             span {
                                 @for tag in tags.iter().take(TAGS_MAX) { span class="tag" { (tag) } " " }
-                                @if tags.len() > TAGS_MAX { "and more" }
+                                @if tags.len() > TAGS_MAX { "and more " }
+                                (running::badge(*machines))
                             }
                             code class="faint" { (short(digest)) }
                             input type="hidden" name="digest" value=(digest);
+                            @if *machines > 0 { input type="hidden" name="force" value=(digest); }
                         }
                     }
                 }
@@ -168,11 +207,12 @@ async fn delete_selection(
     visit: &Visit<'_>,
     name: &RepositoryName,
     digests: &BTreeSet<Digest>,
+    form: &Query,
     now_ms: u64,
 ) -> Response<ResponseBody> {
     let (context, mut deleted, mut kept) = (visit.call.context(name), Vec::new(), Vec::new());
     for digest in digests {
-        match visit.call.registry.deleter().delete(&context, &Reference::Digest(digest.clone()), None).await {
+        match deleter(visit, form, digest).delete(&context, &Reference::Digest(digest.clone()), None).await {
             Ok(()) | Err(Error::ManifestUnknown) => deleted.push(short(digest)),
             Err(error) => kept.push((digest, ApiError::from(error))),
         }

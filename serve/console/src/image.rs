@@ -19,7 +19,7 @@ use super::commands::pull_commands;
 use super::form::{self, Done, Fields};
 use super::frame::{bar, list_gap, page, repository_path, short, with_query};
 use super::repository::{may_delete, may_tag};
-use super::{ImageName, Visit, html as respond, overview, scans, trust};
+use super::{ImageName, Visit, html as respond, overview, running, scans, trust};
 
 /// The platform under which BuildKit stores attestations in an index.
 pub(super) const UNKNOWN_PLATFORM: &str = "unknown/unknown";
@@ -41,6 +41,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
             shown.tags.iter().any(|tag| is_immutable(call.registry, &name.repository, tag))
         }
     };
+    let containers = running::section(visit, &name.repository, &shown.digest).await?;
     let content = html! {
         h1 { a href=(repository_path(&name.repository)) { (name.repository) } (rest(name)) }
         (list_gap(&completeness))
@@ -61,6 +62,7 @@ pub(super) async fn show(visit: &Visit<'_>, name: &ImageName) -> Result<Response
         (trust::warning(&shown.trust))
         (overview::answers(Some((name, &shown)), shown.pulls, &shown.audience, &html! {}))
         (pull_commands(visit, name, &shown.about.kind))
+        (containers)
         @if !shown.scans.scans.is_empty() { h2 { "Scans" } (scans::table(name, &shown.scans.scans)) }
         (trust::signatures(&shown.trust, &shown.digest))
         @if is_index { (platforms(name, &shown)) }

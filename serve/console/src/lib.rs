@@ -30,6 +30,7 @@ mod repository;
 mod retention;
 mod rollout;
 mod rules;
+mod running;
 mod scans;
 mod session;
 mod settings;

@@ -10,6 +10,7 @@ use dockless_common::readable::{count, date, duration};
 use dockless_common::telemetry::audit::{Concerns, Preview};
 use dockless_oci::{Digest, ErrorCode, RepositoryName, Tag};
 use dockless_registry::access::Action;
+use dockless_registry::fleet::runs_on;
 use dockless_registry::gc::plan::Planned;
 use dockless_registry::gc::retention::{Keep, Pruned, Retention};
 use dockless_rest::operations as op;
@@ -82,7 +83,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
     let content = html! {
         h1 { "Retention of " (name) }
         p { a href=(repository_path(&name)) { "The repository" } }
-        (rule(call.registry.retention().rule_of(&name).as_ref()))
+        (rules(visit, &name))
         @if let Some(scheduled) = scheduled { (scheduled) }
         @if let Some(old_tags) = old_tags { (old_tags) }
     };
@@ -102,7 +103,9 @@ async fn scheduled(visit: &Visit<'_>, name: &RepositoryName) -> Result<Markup, A
     let next = planned.last().filter(|_| planned.len() == MANIFESTS_MAX).map(|last| last.digest.to_string());
     let looked_at = planned.len() as u64;
     let expired = Vec::from_iter(planned.iter().flat_map(|planned| planned.expired_tags.clone()));
-    let mut going: Vec<_> = planned.into_iter().filter(|planned| planned.goes_at_ms.is_some()).collect();
+    let (mut going, staying): (Vec<_>, Vec<_>) =
+        planned.into_iter().partition(|planned| planned.goes_at_ms.is_some());
+    let running = staying.iter().filter(|planned| planned.machines > 0);
     going.sort_by_key(|planned| planned.goes_at_ms);
     Ok(html! {
         h2 { "Scheduled deletions" }
@@ -126,6 +129,12 @@ async fn scheduled(visit: &Visit<'_>, name: &RepositoryName) -> Result<Markup, A
                 tbody { @for planned in &going { (row(name, planned)) } }
             }
         }
+        @for planned in running.take(TAGS_MAX) {
+            p class="name" {
+                a href=(ImageName::by_digest(name, &planned.digest).path()) { (short(&planned.digest)) }
+                (named(name, &planned.tags)) " " (planned.reason)
+            }
+        }
         @if let Some(next) = next {
             p class="more" {
                 a class="button" rel="next" href=(with_query(PATH, &[("repository", name.as_str()), ("after", &next)])) {
@@ -136,15 +145,26 @@ async fn scheduled(visit: &Visit<'_>, name: &RepositoryName) -> Result<Markup, A
     })
 }
 
-/// The rule of the configuration in words.
-fn rule(rule: Option<&Retention>) -> Markup {
-    let Some(Retention { repositories, keep }) = rule else {
-        return html! { p { "No retention rule applies here: all tags stay." } };
-    };
+/// The rules of the settings in words.
+fn rules(visit: &Visit<'_>, name: &RepositoryName) -> Markup {
+    let retention = visit.call.registry.retention();
+    let all = retention.rules_of(name);
+    html! {
+        @for for_some_tags in all.for_some_tags() { (rule(for_some_tags)) }
+        @match retention.rule_of(name) {
+            Some(for_all_tags) => (rule(&for_all_tags)),
+            None if all.is_empty() => p { "No retention rule applies here: all tags stay." },
+            None => p { "All other tags stay." },
+        }
+    }
+}
+
+fn rule(Retention { repositories, keep }: &Retention) -> Markup {
     let kept = keep.conditions(duration);
     html! {
         p {
-            "The rule for " code { (repositories.as_str()) } " keeps these tags: "
+            "The rule for " code { (repositories.as_str()) }
+            @if keep.among.is_empty() { " keeps these tags: " } @else { " keeps of " (keep.scope()) ": " }
             @if kept.is_empty() { "none" } @else { (kept.join("; ")) } "."
             @match keep.untagged_for {
                 None => {}
@@ -176,14 +196,17 @@ fn form(name: &RepositoryName, choice: &Choice, preview: Option<&Pruned>) -> Mar
     let (keep, days) = (choice.newest.map(|n| n.to_string()), choice.days.map(|days| days.to_string()));
     html! {
         h2 id="old" { "Old tags" }
-        p { "Immutable tags stay." }
+        p { "Immutable tags stay, and so do those of images that run." }
         form class="row" action={ (PATH) "#old" } {
             input type="hidden" name="repository" value=(name);
-            label { "Keep the newest" input name="keep" type="number" min="0" value=[keep.as_deref()]; }
+            label { "Keep the newest images" input name="keep" type="number" min="0" value=[keep.as_deref()]; }
             label { "and those of the last days" input name="days" type="number" min="0" value=[days.as_deref()]; }
             button { "Preview" }
         }
-        @if let Some(Pruned { removed, kept }) = preview {
+        @if let Some(Pruned { removed, kept, running }) = preview {
+            @for (tag, machines) in running.iter().take(TAGS_MAX) {
+                p class="name" { a href=(ImageName::tagged(name, tag).path()) { (tag) } " kept: " (runs_on(*machines)) }
+            }
             @if removed.is_empty() {
                 p class="note" role="status" { "No tag would be deleted: " (count(*kept, "tag")) " in all." }
             } @else {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use dockless_admin::inspect::{Summary, summary};
 use dockless_admin::repositories::is_immutable;
+use dockless_admin::running::machines_of;
 use dockless_common::error::ApiError;
 use dockless_common::readable::size;
 use dockless_oci::manifest::ReferenceKind;
@@ -18,7 +19,7 @@ use maud::{Markup, html};
 use super::frame::{ago, by, list_gap, repository_path, short, with_query};
 use super::image::UNKNOWN_PLATFORM;
 use super::repository::may_delete;
-use super::{ImageName, Visit, overview, scans, trust};
+use super::{ImageName, Visit, overview, running, scans, trust};
 
 /// Images on one page.
 pub(super) const ROWS_MAX: usize = 50;
@@ -47,6 +48,8 @@ struct Row {
     facts: Option<Facts>,
     /// Who pushed its first tag.
     user: Option<String>,
+    /// The number of machines on which it runs.
+    machines: usize,
 }
 
 /// What this node knows of an image that it has.
@@ -85,9 +88,10 @@ pub(super) async fn section(
         items.iter().filter_map(|image| Some((image.tags[0].1.clone(), image.digest.clone()?))).collect();
     let mut users = call.registry.authors().of_tags(name, pushes).await?.into_iter();
     for image in items {
-        let mut row = Row { image, figures: ImageSummary::default(), facts: None, user: None };
+        let mut row = Row { image, figures: ImageSummary::default(), facts: None, user: None, machines: 0 };
         if let Some(digest) = &row.image.digest {
             row.user = users.next().flatten();
+            row.machines = machines_of(call, name, digest).await?.machine_count;
             row.figures = summaries.remove(digest).unwrap_or_default();
             row.facts = Box::pin(facts(visit, &local, name, digest)).await?;
         }
@@ -193,7 +197,7 @@ fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[Row], selects: bool) 
                 th scope="col" { "Digest" }
             } }
             tbody {
-                @for Row { image, figures, facts, user } in rows {
+                @for Row { image, figures, facts, user, machines } in rows {
                     @let (pushed_ms, first) = &image.tags[0];
                     @let is_fixed = image.tags.iter().any(|(_, tag)| is_immutable(visit.call.registry, name, tag));
                     tr {
@@ -206,6 +210,7 @@ fn table(visit: &Visit<'_>, name: &RepositoryName, rows: &[Row], selects: bool) 
                         }
                         th scope="row" {
                             (links(name, &image.tags))
+                            (running::badge(*machines))
                             @if is_fixed { span class="badge" title="It has a tag that can be neither moved nor deleted" { "immutable" } " " }
                             @if let Some(facts) = facts { (trust::mark(&facts.trust)) }
                         }

@@ -15,7 +15,7 @@ use dockless_rest::scans::{Finding, Vulnerable};
 use http::{Response, StatusCode, header};
 use maud::{Markup, html};
 
-use super::frame::{external, page, with_query};
+use super::frame::{external, page, short, with_query};
 use super::{ImageName, Visit, html as respond, scans};
 
 pub(super) const PATH: &str = "/vulnerabilities";
@@ -56,6 +56,7 @@ pub(super) async fn show(visit: &Visit<'_>) -> Result<Response<ResponseBody>, Ap
         h1 { "Vulnerable images" }
         form class="filters heading" action=(PATH) {
             label { "Id or package" input name="q" value=(sought) required autocomplete="off"; }
+            label { input type="checkbox" name="running" value="true" checked[query.get("running") == Some("true")]; " Only images that run" }
             button { "Search" }
         }
         @if let Some(found) = &found { (results(visit, found)) }
@@ -87,14 +88,18 @@ fn results(visit: &Visit<'_>, found: &Vulnerable) -> Markup {
     }
 }
 
-fn row(Finding { repository, tags, platform, vulnerability, .. }: &Finding) -> Markup {
+fn row(Finding { repository, tags, digest, platform, vulnerability, running }: &Finding) -> Markup {
     let severity = vulnerability.severity.as_str();
     html! {
         tr {
             th scope="row" {
                 (repository)
                 @for tag in tags { " " a class="tag" href=(scans::path(&ImageName::tagged(repository, tag))) { (tag) } }
+                @if tags.is_empty() { " " a href=(scans::path(&ImageName::by_digest(repository, digest))) { code { (short(digest)) } } }
                 @if let Some(platform) = platform { div class="second" { (platform) } }
+                @if let Some(machines) = running.in_words() {
+                    div class="second" { a href={ (ImageName::by_digest(repository, digest).path()) "#running" } { (machines) } }
+                }
             }
             td {
                 (external(vulnerability.url.as_deref().unwrap_or_default(), &vulnerability.id))

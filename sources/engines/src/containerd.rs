@@ -3,6 +3,7 @@
 //! Blobs are read from containerd's content directory if it is readable, otherwise through its socket.
 
 mod changes;
+mod containers;
 pub(crate) mod content_store;
 pub(crate) mod directory;
 mod grpc;
@@ -34,6 +35,7 @@ use transfers::Transfers;
 use walk::Walk;
 
 use super::blobs::EngineBlobs;
+use super::containers::Containers;
 use super::driver::{Driver, EngineTraits, Image};
 use super::load::{Load, LoadError};
 use super::name::{EngineName, Version, is_nameless};
@@ -105,7 +107,7 @@ impl Containerd {
         let transfers = Transfers::new(resources.runtime.clone(), services.clone(), spool);
         let note = directory.as_ref().err();
         let note = note.map(|reason| format!("blobs are read through the socket and cached: {reason}"));
-        let traits = EngineTraits { description, note, names_local: false };
+        let traits = EngineTraits { description, note, names_local: false, host_name: None };
         Self { resources, services, traits, directory, transfers }
     }
 
@@ -229,6 +231,10 @@ impl Driver for Containerd {
         let size = in_time(&self.resources, self.walk(blobs).blob_size(&image.id, digest)).await?;
         let Some(size) = size else { return Ok(None) };
         Ok(blobs.open(digest).await?.filter(|blob| blob.size == size))
+    }
+
+    async fn containers(&self, known: &Containers) -> Result<Containers, SourceError> {
+        Ok(containers::list(&self.services, known).await?)
     }
 
     async fn load(&self, name: &str, load: &Load) -> Result<(), LoadError> {

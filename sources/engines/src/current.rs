@@ -87,6 +87,16 @@ impl Current {
         finding.await
     }
 
+    /// Like [`Current::driver`], but does not check whether the engine is still the same. That would cost podman more
+    /// than a regular list of its containers.
+    pub(super) async fn last_driver(self: &Arc<Self>) -> Found {
+        let held = self.state.lock().held.clone();
+        match held {
+            Some(held) if !held.doubted => Ok(held.known.driver),
+            _ => self.driver().await,
+        }
+    }
+
     /// The time of the runtime's clock.
     pub(super) fn now(&self) -> Duration {
         self.resources.runtime.clock.monotonic()

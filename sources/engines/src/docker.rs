@@ -6,6 +6,7 @@
 
 pub(crate) mod api;
 pub(crate) mod containerd_store;
+mod containers;
 pub(crate) mod export;
 pub(crate) mod libpod;
 pub(crate) mod names;
@@ -31,6 +32,7 @@ use self::libpod::Libpod;
 use self::names::Names;
 use self::storage::Storage;
 use super::blobs::EngineBlobs;
+use super::containers::Containers;
 use super::driver::{Driver, EngineTraits, Image};
 use super::exports::ExportedBlobs;
 use super::load::{self, Load, LoadError, archive};
@@ -67,7 +69,8 @@ impl Docker {
         let description = about.description(if podman { "podman" } else { "docker" }, version);
         let note = storage.as_ref().err();
         let note = note.map(|reason| format!("layers are exported by the engine and cached: {reason}"));
-        let traits = EngineTraits { description, note, names_local: podman };
+        let traits =
+            EngineTraits { description, note, names_local: podman, host_name: about.host_name.clone() };
         let libpod = podman.then(|| Libpod::new(&resources.socket, version));
         let names = Names::new(socket.clone(), libpod.as_ref().map(|libpod| libpod.socket().clone()), false);
         let exporter = Exporter { resources: resources.clone(), socket, ids_differ: podman };
@@ -278,6 +281,10 @@ impl Driver for Docker {
                 }
             }
         }
+    }
+
+    async fn containers(&self, known: &Containers) -> Result<Containers, SourceError> {
+        containers::list(&self.exporter.socket, known).await
     }
 
     async fn load(&self, name: &str, load: &Load) -> Result<(), LoadError> {

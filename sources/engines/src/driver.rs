@@ -6,6 +6,7 @@ use dockless_runtime::async_trait;
 use dockless_store::Blob;
 
 use super::containerd::content_store::ContentStore;
+use super::containers::Containers;
 use super::load::{Load, LoadError};
 
 /// An image in an engine's list.
@@ -27,6 +28,8 @@ pub(crate) struct EngineTraits {
     pub(crate) note: Option<String>,
     /// Whether names given without a host are stored under `localhost/`, as in podman.
     pub(crate) names_local: bool,
+    /// Its name for its machine.
+    pub(crate) host_name: Option<String>,
 }
 
 /// A kind of container engine. Names in arguments are fully qualified (`docker.io/library/app:1`).
@@ -68,6 +71,9 @@ pub(crate) trait Driver: Send + Sync {
     /// The config or layer with this digest, if it belongs to the image. Called for each image of a repository, so it
     /// may be slow only if it does.
     async fn blob(&self, image: &Image, digest: &Digest) -> Result<Option<Blob>, SourceError>;
+
+    /// All containers that have an image. Those that are `known` keep theirs.
+    async fn containers(&self, known: &Containers) -> Result<Containers, SourceError>;
 
     /// Loads an image into the engine under this name, replacing the image that has it.
     async fn load(&self, name: &str, load: &Load) -> Result<(), LoadError>;

@@ -15,6 +15,7 @@ use dockless_store::Blob;
 
 use crate::allowed::Tagged;
 use crate::blobs::EngineBlobs as _;
+use crate::containers::ContainerList;
 use crate::current::Current;
 use crate::driver::{Driver, EngineTraits, Image};
 use crate::hidden::HiddenNames;
@@ -298,6 +299,17 @@ impl Engine {
             }
         }
         Ok(pulled)
+    }
+
+    /// Lists its containers, whichever images are shared. `known` is the last result.
+    ///
+    /// # Errors
+    /// If the engine does not list them.
+    pub async fn containers(&self, known: &ContainerList) -> Result<ContainerList, SourceError> {
+        let driver = self.current.last_driver().await?;
+        let containers =
+            driver.containers(&known.containers).await.inspect_err(|_| self.current.doubt(&driver))?;
+        Ok(ContainerList { host_name: driver.traits().host_name.clone(), containers })
     }
 
     /// Whether it is a containerd whose blobs are read from its own files, so that a second copy is needless.

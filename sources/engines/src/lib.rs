@@ -4,6 +4,7 @@ mod allowed;
 mod archive;
 mod blobs;
 mod containerd;
+mod containers;
 mod current;
 mod docker;
 mod driver;
@@ -26,6 +27,7 @@ mod statistics;
 mod tests;
 
 pub use containerd::choose_namespace;
+pub use containers::{Container, ContainerList};
 pub use engine::Engine;
 pub use load::outcome::reported_failure;
 pub use load::{Load, LoadError, LoadManifest};

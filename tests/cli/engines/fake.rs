@@ -105,6 +105,7 @@ fn answer(stream: UnixStream, names: &[&str], loads: &SyncSender<Vec<u8>>) {
     let body = match path {
         "/version" => json!({ "Version": "20.10.24", "Components": [{ "Name": "Engine" }] }).to_string(),
         "/info" => json!({ "Driver": "vfs", "DockerRootDir": "/nowhere" }).to_string(),
+        "/containers/json?all=1" => "[]".to_owned(),
         "/images/json" => json!([image]).to_string(),
         path if names.iter().any(|name| path.ends_with(&format!("{name}/json")))
             || path.contains(id.as_str()) && path.ends_with("/json") =>

@@ -40,18 +40,22 @@ fn replace_node(machine: &Machine) {
 fn free_and_limit_space() {
     const PAGE: &str = "docs/guides/storage.md";
     let machine = machine();
-    push(&machine, 1, "you/app:0");
-    machine.run("for tag in $(seq 11); do dockless tag you/app:0 $tag; done");
+    for number in 1..=11 {
+        push(&machine, 10 + number, &format!("you/app:{number}"));
+    }
+    machine.run("dockless tag you/app:11 latest");
     let (replaced, kept) = (push(&machine, 2, "you/cache:1"), push(&machine, 3, "you/cache:1"));
     push(&machine, 4, "you/old:1");
     contains_all(&machine.run(&block(PAGE, "Free space now")), &["you/app", "you/cache", "you/old"]);
     let tags = machine.shell("curl -fsS 127.0.0.1:5000/v2/you/app/tags/list").ok();
     assert_eq!(
         serde_json::from_str::<serde_json::Value>(&tags).unwrap()["tags"].as_array().unwrap().len(),
-        10
+        11
     );
     let left = machine.run("dockless gc --dry-run --json");
     assert!(left.contains(&kept) && !left.contains(&replaced) && !left.contains("you/old"), "{left}");
+
+    contains_all(&machine.run(&block(PAGE, "Images that run")), &["no such containers"]);
 
     let rules = ["Retention", "Limits"].map(|heading| blocks(PAGE, heading, "toml").concat()).concat();
     machine.sandbox.write("settings.toml", &rules);

@@ -7,6 +7,7 @@ use dockless_rest::declaration::NoBody;
 use dockless_rest::nodes::SwarmRepositories;
 use dockless_rest::operations::{Request, Typed};
 use dockless_rest::repositories::{Repositories, Tags};
+use dockless_rest::running::Running;
 use dockless_rest::scans::Vulnerable;
 use dockless_rest::volumes::Snapshots;
 
@@ -36,6 +37,7 @@ paged!(
     Organisations,
     PublicRepositories,
     Repositories,
+    Running,
     Snapshots,
     SwarmRepositories,
     Tags,

@@ -4,6 +4,7 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_config::units::Period;
 use dockless_oci::target::Target;
+use dockless_registry::fleet::runs_on;
 use dockless_registry::gc::COLLECTION_JOB;
 use dockless_rest::operations as op;
 use dockless_rest::storage::{self, Pruned};
@@ -17,8 +18,9 @@ use crate::terminal::output;
 #[derive(Args)]
 #[command(after_help = "\
 For example: dockless prune you/app --keep 10 --older-than 30d
-keeps the ten tags that were pushed last and all of the last 30 days. Immutable
-tags stay. To prune automatically, see `gc.retention` in the configuration.
+keeps the ten images that were pushed last, and all tags of the last 30 days.
+Immutable tags stay, and so do images that run. To prune automatically, see
+`gc.retention` in the configuration.
 
 dockless prune you/cache --untagged
 keeps all tags, and frees the images that have lost theirs, such as the earlier
@@ -26,7 +28,7 @@ states of a build cache. These can no longer be pulled by digest.")]
 pub(crate) struct Prune {
     /// The repository
     repository: Target,
-    /// Keep this number of the most recently pushed tags
+    /// Keep the tags of this number of the most recently pushed images
     #[arg(long, value_name = "NUMBER", required_unless_present_any = ["older_than", "untagged"])]
     keep: Option<usize>,
     /// Keep tags that were pushed within this time, such as 30d
@@ -72,6 +74,9 @@ impl Prune {
         let done = if self.dry_run { "would remove" } else { "removed" };
         for tag in &answer.removed {
             output::line(&format!("{done} {repository}:{tag}"))?;
+        }
+        for (tag, machines) in &answer.running {
+            output::line(&format!("{repository}:{tag} kept: {}", runs_on(*machines)))?;
         }
         if prunes_tags {
             let removed = output::count(answer.removed.len() as u64, "tag");

@@ -303,6 +303,12 @@ impl Purge {
         }
         output::line(&format!("{} freed", output::size(purged.bytes)))?;
         explain_kept(repository, &purged);
+        if let Some(machines) = purged.running.in_words() {
+            let machines = output::visible(&machines);
+            output::note(&format!(
+                "warning: it still {machines}; their engines keep it until it is removed there"
+            ));
+        }
         for cache in &purged.absent_caches {
             output::note(&format!("{}; it deletes its copies when it is back", output::visible(cache)));
         }

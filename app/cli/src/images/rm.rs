@@ -6,7 +6,7 @@ use clap::Args;
 use dockless_config::failure::{Exit, Failure};
 use dockless_oci::target::Target;
 use dockless_oci::{ErrorCode, Reference, RepositoryName};
-use dockless_rest::operations as op;
+use dockless_rest::operations::{self as op, Request, Typed};
 use dockless_rest::repositories::{Removed, RemovedRepository};
 use serde_json::json;
 
@@ -28,6 +28,9 @@ In REPOSITORY:TAG@DIGEST only the digest counts, as for docker.
 In a swarm, a removal applies to all members. The command names the tags that
 it concerns first, and asks on a terminal if this node did not have them all.
 
+If an image has containers on some machine (`dockless running`), the command
+asks. Without a terminal it refuses, unless --force is given.
+
 Removed images wait in the bin for a day (`gc.grace`), and `dockless bin restore`
 brings them back. Then garbage collection deletes the files that nothing else
 needs; `dockless gc --now` deletes them immediately.")]
@@ -44,6 +47,9 @@ pub(crate) struct Rm {
     /// Do not ask before removing a repository, or tags that only other members of a swarm have
     #[arg(long, short)]
     yes: bool,
+    /// Remove images that run on some machine, too
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -99,34 +105,38 @@ impl Rm {
 
     async fn remove(&self, client: &mut AdminClient, target: &Target) -> Result<(), Failure> {
         let repository = &target.repository;
-        let _: Removed = match &target.reference {
+        match &target.reference {
             None => {
                 reach::announce(client, repository, reach::Deletion::Everything, true).await?;
                 if terminal::will_ask(self.yes) {
                     confirm_removal(client, repository).await?;
                 }
-                let request = || op::DeleteRepository::at().with("name", repository);
-                loop {
-                    match client
-                        .ask_unless::<_, RemovedRepository>(request(), ErrorCode::TagImmutable)
-                        .await?
-                    {
-                        Ok(RemovedRepository { complete: true, .. }) => return Ok(()),
-                        Ok(_) => {}
-                        Err(failure) => return Err(name_immutable_tags(client, repository, failure).await),
-                    }
-                }
             }
             Some(Reference::Digest(digest)) if self.blob => {
-                client.ask(op::DeleteBlob::at(repository, digest)).await?
+                let _: Removed = client.ask(op::DeleteBlob::at(repository, digest)).await?;
+                return Ok(());
             }
             Some(Reference::Digest(digest)) => {
                 reach::announce(client, repository, reach::Deletion::Manifest(digest), self.yes).await?;
-                client.ask(op::DeleteManifest::at(repository, digest)).await?
             }
-            Some(Reference::Tag(tag)) => client.ask(op::DeleteTag::at(repository, tag)).await?,
-        };
-        Ok(())
+            Some(Reference::Tag(_)) => {}
+        }
+        let mut is_forced = self.force;
+        loop {
+            match request_removal(client, target, is_forced).await? {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err((ErrorCode::Denied, failure)) if !is_forced && terminal::will_ask(self.yes) => {
+                    output::note(&output::visible(&failure.message));
+                    terminal::ask_if_possible(&format!("Remove {target} although it runs?"), false)?;
+                    is_forced = true;
+                }
+                Err((ErrorCode::TagImmutable, failure)) if target.reference.is_none() => {
+                    return Err(name_immutable_tags(client, repository, failure).await);
+                }
+                Err((_, failure)) => return Err(failure),
+            }
+        }
     }
 
     /// The result of the command: the error of a single target, or the number of errors if there are several targets.
@@ -161,6 +171,31 @@ impl Rm {
             _ => Ok(()),
         }
     }
+}
+
+/// Sends one request. Returns whether the removal is complete, or what stands against it.
+async fn request_removal(
+    client: &mut AdminClient,
+    Target { repository, reference }: &Target,
+    is_forced: bool,
+) -> Result<Result<bool, (ErrorCode, Failure)>, Failure> {
+    fn forced<O: Typed>(request: Request<O>, is_forced: bool) -> Request<O> {
+        if is_forced { request.with("force", true) } else { request }
+    }
+    Ok(match reference {
+        None => {
+            let request = forced(op::DeleteRepository::at().with("name", repository), is_forced);
+            client.ask_or_conflict(request).await?.map(|removed: RemovedRepository| removed.complete)
+        }
+        Some(Reference::Digest(digest)) => {
+            let request = forced(op::DeleteManifest::at(repository, digest), is_forced);
+            client.ask_or_conflict(request).await?.map(|_: Removed| true)
+        }
+        Some(Reference::Tag(tag)) => {
+            let request = forced(op::DeleteTag::at(repository, tag), is_forced);
+            client.ask_or_conflict(request).await?.map(|_: Removed| true)
+        }
+    })
 }
 
 /// Says which tags have kept a repository from being removed; returns `failure` if they cannot be listed.

@@ -4,6 +4,7 @@ use clap::Args;
 use dockless_config::failure::Failure;
 use dockless_registry::scans::Severity;
 use dockless_rest::operations as op;
+use dockless_rest::running::Running;
 use dockless_rest::scans::{self, Finding};
 
 use crate::NodeArgs;
@@ -17,6 +18,7 @@ Searches the stored scans of all tagged images that you may pull, and scans
 nothing anew. Exits with 1 if a part of the registry could not be searched.
 
   dockless vulnerable CVE-2024-3094
+  dockless vulnerable CVE-2024-3094 --running
   dockless vulnerable openssl --severity high --csv >openssl.csv")]
 pub(crate) struct Vulnerable {
     /// The id of a vulnerability, or a part of the name of a package
@@ -25,6 +27,9 @@ pub(crate) struct Vulnerable {
     /// List only vulnerabilities of this severity or worse
     #[arg(long, value_parser = Severity::ALL.map(Severity::as_str))]
     severity: Option<String>,
+    /// Search only the images that have containers, also those without a tag
+    #[arg(long)]
+    running: bool,
     /// Print a table for spreadsheets
     #[arg(long, conflicts_with = "json")]
     csv: bool,
@@ -35,11 +40,19 @@ pub(crate) struct Vulnerable {
 impl Vulnerable {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut client = self.node.connect().await?;
-        let request = op::FindVulnerable::at().with("q", &self.sought);
+        let mut request = op::FindVulnerable::at().with("q", &self.sought);
+        if self.running {
+            // A node of 0.4.0 would ignore the parameter, and list all images. It refuses this request.
+            let _: Running = client.ask(op::ListRunning::at().with("after", "~")).await?;
+            request = request.with("running", true);
+        }
         let mut pages = Pages::of(request.with("severity", self.severity.as_deref().unwrap_or_default()));
         let mut json = JsonList::new("findings");
-        let mut table =
-            Table::new(&["IMAGE", "PLATFORM", "SEVERITY", "ID", "PACKAGE", "INSTALLED", "FIXED IN"]);
+        let mut titles = vec!["IMAGE", "PLATFORM", "SEVERITY", "ID", "PACKAGE", "INSTALLED", "FIXED IN"];
+        if self.running {
+            titles.push("WHERE");
+        }
+        let mut table = Table::new(&titles);
         let mut csv_header = scans::Vulnerable::CSV_HEADER;
         let mut found = scans::Vulnerable::default();
         let mut count = 0;
@@ -49,7 +62,7 @@ impl Vulnerable {
             } else if self.csv {
                 output::text(&(std::mem::take(&mut csv_header).to_owned() + &page.csv_rows()))?;
             } else {
-                add_rows(&mut table, &page.findings)?;
+                add_rows(&mut table, &page.findings, self.running)?;
             }
             count += page.findings.len() as u64;
             found.add_totals(page);
@@ -75,18 +88,26 @@ impl Vulnerable {
     }
 }
 
-fn add_rows(table: &mut Table, findings: &[Finding]) -> Result<(), Failure> {
-    for Finding { repository, tags, platform, vulnerability, .. } in findings {
-        for tag in tags {
-            table.row(vec![
-                format!("{repository}:{tag}"),
+fn add_rows(table: &mut Table, findings: &[Finding], with_machines: bool) -> Result<(), Failure> {
+    for Finding { repository, tags, digest, platform, vulnerability, running } in findings {
+        let mut names = Vec::from_iter(tags.iter().map(|tag| format!("{repository}:{tag}")));
+        if names.is_empty() {
+            names.push(format!("{repository}@{digest}"));
+        }
+        for name in names {
+            let mut cells = vec![
+                name,
                 platform.as_deref().unwrap_or("-").to_owned(),
                 vulnerability.severity.as_str().to_owned(),
                 vulnerability.id.clone(),
                 vulnerability.package.clone(),
                 vulnerability.installed.clone(),
                 vulnerability.fixed.as_deref().unwrap_or("-").to_owned(),
-            ]);
+            ];
+            if with_machines {
+                cells.push(running.in_words().unwrap_or_default());
+            }
+            table.row(cells);
             table.print_if_long()?;
         }
     }

@@ -5,7 +5,7 @@ use clap::Command;
 /// The headings with their commands, the everyday ones first. Each command that is not hidden needs a place here.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Everyday", &["serve", "status", "ls", "tags", "about", "tag", "rm", "bin", "rename", "trust", "check"]),
-    ("Look into images", &["inspect", "files", "cat", "history"]),
+    ("Look into images", &["inspect", "files", "cat", "history", "running"]),
     ("Copy images", &["send", "copy", "move-in", "replicate", "export", "import", "login", "logout"]),
     ("Cache other registries", &["mirror", "prefetch"]),
     ("Manage access", &["user", "org", "token", "public", "unreserve"]),

@@ -49,7 +49,7 @@ const fn rules(name: &'static str) -> SharedKey {
     SharedKey { is_rule: true, ..list(name) }
 }
 
-/// A new key, or a new field of one, needs a higher [`LEVEL`](dockless_rest::settings::LEVEL).
+/// A new key, or a new field of one other than a retention rule, needs a higher [`LEVEL`](dockless_rest::settings::LEVEL).
 pub(super) static KEYS: [SharedKey; 21] = [
     scalar("access.accounts"),
     scalar("access.open"),

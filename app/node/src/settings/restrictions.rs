@@ -74,7 +74,8 @@ pub(super) async fn of_settings(live: &Arc<LiveSettings>, before: &InForce, afte
 fn retention(Retention { repositories, keep }: &Retention) -> Option<Effect> {
     let kept = keep.conditions(duration);
     let text = format!(
-        "from now on, this retention rule keeps of the tags in {repositories} only {}",
+        "from now on, this retention rule keeps of {} in {repositories} only {}",
+        keep.scope(),
         kept.join(", and ")
     );
     (!kept.is_empty() && keep.newest < usize::MAX).then(|| Effect::new(EffectKind::Restricted, text))

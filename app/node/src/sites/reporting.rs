@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dockless_config::failure::Failure;
-use dockless_registry::Registry;
+use dockless_registry::{Registry, fleet};
 use dockless_rest::caches::{Cache, Inventory, REPORT_PATH, Report};
+use dockless_rest::running::CONTAINERS_PATH;
 use dockless_runtime::entropy::hex_id;
 use dockless_runtime::{ProblemKind, Runtime, StateFile, Worker, timeout};
 use dockless_upstream::{Members, Servers};
@@ -34,6 +35,9 @@ const PAUSE_FACTOR: u32 = 4;
 
 /// The time limit for a report, whose answer may be long and the line slow.
 const ANSWER_MAX: Duration = Duration::from_secs(300);
+
+/// The time limit for a report of containers, after which the next one has newer ones.
+const CONTAINERS_SENT_WITHIN: Duration = Duration::from_secs(60);
 
 /// More than the longest inventory needs.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -161,7 +165,7 @@ impl Reporting {
             revisions: if wants_tags { subscriber.map(|subscriber| subscriber.revisions()) } else { None },
         };
         let body = serde_json::to_vec(&report).map_err(|error| error.to_string())?;
-        let answer = timeout(&*self.runtime.clock, ANSWER_MAX, self.post(body.into())).await;
+        let answer = timeout(&*self.runtime.clock, ANSWER_MAX, self.post(REPORT_PATH, body.into())).await;
         let (status, body) = answer.map_err(|_| "no server answers".to_owned())??;
         match status {
             StatusCode::OK => {
@@ -169,18 +173,27 @@ impl Reporting {
                 serde_json::from_slice(&body).map_err(|error| format!("the list of tags is invalid: {error}"))
             }
             StatusCode::NOT_FOUND => Err("the server knows no subscriptions: upgrade it".to_owned()),
-            _ => {
-                let error: Value = serde_json::from_slice(&body).unwrap_or_default();
-                let message = error["errors"][0]["message"].as_str();
-                Err(message.map_or_else(|| format!("the server answers {status}"), str::to_owned))
-            }
+            _ => Err(refusal(status, &body)),
         }
     }
 
-    async fn post(&self, body: Bytes) -> Result<(StatusCode, Vec<u8>), String> {
+    /// Sends the containers of the machine. Returns whether a server took them, and fails if it refused.
+    pub(crate) async fn report_containers(&self, report: &fleet::Report) -> Result<bool, String> {
+        let body = serde_json::to_vec(report).map_err(|error| error.to_string())?;
+        match timeout(&*self.runtime.clock, CONTAINERS_SENT_WITHIN, self.post(CONTAINERS_PATH, body.into()))
+            .await
+        {
+            Ok(Ok((StatusCode::OK, _))) => Ok(true),
+            // Servers of 0.4.0 take no report, and an outage is listed as a problem already.
+            Ok(Ok((StatusCode::NOT_FOUND, _)) | Err(_)) | Err(_) => Ok(false),
+            Ok(Ok((status, body))) => Err(refusal(status, &body)),
+        }
+    }
+
+    async fn post(&self, path: &'static str, body: Bytes) -> Result<(StatusCode, Vec<u8>), String> {
         let mut request = Request::new(Either::Left(body));
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = Uri::from_static(REPORT_PATH);
+        *request.uri_mut() = Uri::from_static(path);
         request.headers_mut().extend(self.login.clone().map(|login| (header::AUTHORIZATION, login)));
         let answer = self.servers.forward(request).await.map_err(|error| format!("the registry {error}"))?;
         let status = answer.status();
@@ -196,8 +209,14 @@ impl Reporting {
     }
 }
 
+fn refusal(status: StatusCode, body: &[u8]) -> String {
+    let error: Value = serde_json::from_slice(body).unwrap_or_default();
+    let message = error["errors"][0]["message"].as_str();
+    message.map_or_else(|| format!("the server answers {status}"), str::to_owned)
+}
+
 /// The stored id, or a new one. If that cannot be stored, the servers list this cache twice after its next start.
-async fn own_id(context: &Context<'_>) -> String {
+pub(crate) async fn own_id(context: &Context<'_>) -> String {
     let runtime = &context.runtime;
     let file = StateFile::<String>::text(context.data.join(ID_FILE), 4 * ID_BYTES);
     if let Ok(Some(id)) = file.load_async(runtime).await {

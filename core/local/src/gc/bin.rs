@@ -198,12 +198,13 @@ impl Run<'_> {
         Ok(due)
     }
 
-    /// Whether a manifest has been neither pushed nor pulled since its deletion.
+    /// Whether a manifest has been neither pushed nor pulled since its deletion, and does not run.
     fn is_idle(&self, view: &View, manifest: &Unused) -> Result<bool, Error> {
         let pulled_ms = self.gc.uses.log.last_pull(view, &manifest.repository, &manifest.digest)?;
         Ok(manifest.cause == UnusedCause::Released
             && pulled_ms <= manifest.since_ms
-            && self.is_due(manifest, 0)?)
+            && self.is_due(manifest, 0)?
+            && !self.local.fleet.runs(view, &manifest.repository, &manifest.digest)?)
     }
 }
 

@@ -95,18 +95,46 @@ impl Evictor {
         matching.map(|(_, tags)| tags).collect()
     }
 
-    /// Whether an image has a kept tag, or is the signature of another image in a repository with such tags.
-    fn is_kept(&self, view: &View, image: &CachedImage) -> Result<bool, Error> {
-        let patterns = self.kept_tags(&image.repository);
+    /// Whether a manifest is never evicted: it belongs to an image with a kept tag, or to one that runs.
+    fn is_kept(&self, view: &View, repository: &RepositoryName, manifest: &Digest) -> Result<bool, Error> {
+        Ok(self.has_kept_tag(view, repository, manifest)? || self.runs(view, repository, manifest)?)
+    }
+
+    /// Whether a manifest or its index has a kept tag, or is the signature of another image in a repository with such
+    /// tags.
+    fn has_kept_tag(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        manifest: &Digest,
+    ) -> Result<bool, Error> {
+        let patterns = self.kept_tags(repository);
         if patterns.is_empty() {
             return Ok(false);
         }
-        for tag in view.tags_of(&image.repository, &image.root, TAGS_MAX)? {
-            let is_kept = match signature_subject(&tag) {
-                Some(subject) => view.manifest_head(&image.repository, &subject)?.is_some(),
-                None => patterns.iter().any(|pattern| pattern.matches(tag.as_str())),
-            };
-            if is_kept {
+        for image in view.referencing(repository, manifest, PAGE)?.iter().chain([manifest]) {
+            for tag in view.tags_of(repository, image, TAGS_MAX)? {
+                let is_kept = match signature_subject(&tag) {
+                    Some(subject) => view.manifest_head(repository, &subject)?.is_some(),
+                    None => patterns.iter().any(|pattern| pattern.matches(tag.as_str())),
+                };
+                if is_kept {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a manifest of a mirror, or the image that it signs, runs on some machine. The upstream registry may have
+    /// deleted it, whereas the copies of a swarm have their replicas.
+    fn runs(&self, view: &View, repository: &RepositoryName, manifest: &Digest) -> Result<bool, Error> {
+        if self.local.fleet.is_empty()? || !self.fetcher.is_mirrored(repository) {
+            return Ok(false);
+        }
+        let tags = view.tags_of(repository, manifest, TAGS_MAX)?;
+        for image in tags.iter().filter_map(signature_subject).chain([manifest.clone()]) {
+            if self.local.fleet.runs(view, repository, &image)? {
                 return Ok(true);
             }
         }
@@ -131,6 +159,7 @@ impl Evictor {
     /// Evicts images of mirrored registries until they take at most `bytes_max` bytes; returns the freed bytes.
     pub(crate) async fn limit_mirrors(self: &Arc<Self>, bytes_max: u64) -> Result<u64, Error> {
         self.gc.uses.synchronize().await?;
+        self.local.fleet.load().await?;
         let this = self.clone();
         let list = move || -> Result<_, Error> {
             let view = this.local.view()?;
@@ -161,6 +190,7 @@ impl Evictor {
     /// freed bytes.
     pub(crate) async fn expire_mirrors(self: &Arc<Self>, unused_for: Duration) -> Result<u64, Error> {
         self.gc.uses.synchronize().await?;
+        self.local.fleet.load().await?;
         let this = self.clone();
         let list = move || -> Result<_, Error> {
             let view = this.local.view()?;
@@ -182,12 +212,14 @@ impl Evictor {
         self.local.runtime.clock.unix_ms() < at_ms.saturating_add(millis(time))
     }
 
-    /// The images that no pull, push or mount is using, the most recently used first. This call blocks the thread.
+    /// The images that no pull, push, mount or container is using, the most recently used first. This call blocks the thread.
     fn idle_images(&self, view: &View, repositories: &[RepositoryName]) -> Result<Vec<CachedImage>, Error> {
         let mut images = Vec::new();
         for repository in repositories {
             for image in CachedImage::list(view, &self.gc.uses, repository)? {
-                if !self.has_own_push(view, repository, &image.manifests)? && !self.is_kept(view, &image)? {
+                if !self.has_own_push(view, repository, &image.manifests)?
+                    && !self.is_kept(view, repository, &image.root)?
+                {
                     images.push(image);
                 }
             }
@@ -245,6 +277,7 @@ impl Evictor {
     /// Everything that can be evicted: cached images and blobs, and orphans that the bin does not need.
     async fn list(self: &Arc<Self>) -> Result<Vec<CacheEntry>, Error> {
         self.gc.uses.synchronize().await?;
+        self.local.fleet.load().await?;
         let this = self.clone();
         let mut entries = self.local.runtime.blocking("list cached images", move || this.cached()).await??;
         let orphans = self.local.view()?.orphans(None, PAGE)?;
@@ -371,7 +404,9 @@ impl Evictor {
             // A full page may omit some of the manifests that reference the blob, so keep the blob to be safe.
             let mut stays = users.len() == PAGE || self.has_own_push(&view, repository, &users)?;
             for user in users.iter().filter(|user| !image.manifests.contains(user)) {
-                stays = stays || last_use(&view, &self.gc.uses, repository, user)? > image.used_ms;
+                stays = stays
+                    || last_use(&view, &self.gc.uses, repository, user)? > image.used_ms
+                    || self.is_kept(&view, repository, user)?;
             }
             if !stays {
                 blobs.push(blob.clone());

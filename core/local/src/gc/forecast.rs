@@ -13,6 +13,7 @@ use super::due_ms;
 use super::use_log::UseLog;
 use crate::error::Error;
 use crate::fetch::Fetch;
+use crate::fleet::Fleet;
 use crate::page::scan;
 use crate::settings::StorageSettings;
 
@@ -64,6 +65,7 @@ pub(crate) struct Forecast<'a> {
     settings: &'a StorageSettings,
     fetcher: &'a dyn Fetch,
     uses: &'a UseLog,
+    fleet: &'a Fleet,
     /// The results for manifests; `None` for those that stay.
     manifests: HashMap<ContentKey, Option<Removal>>,
 }
@@ -74,8 +76,9 @@ impl<'a> Forecast<'a> {
         settings: &'a StorageSettings,
         fetcher: &'a dyn Fetch,
         uses: &'a UseLog,
+        fleet: &'a Fleet,
     ) -> Self {
-        Self { view, settings, fetcher, uses, manifests: HashMap::new() }
+        Self { view, settings, fetcher, uses, fleet, manifests: HashMap::new() }
     }
 
     /// Returns the space that will become free, and separately the blobs that no repository has. These blobs are not
@@ -144,6 +147,7 @@ impl<'a> Forecast<'a> {
                 Some(keeper) => self.removal_with_keeper(entry.as_ref(), keeper)?,
                 None => None,
             },
+            None if self.fleet.runs(self.view, repository, digest)? => None,
             None => self.removal_of(entry.as_ref())?,
         };
         self.manifests.insert(key, removal);

@@ -13,6 +13,7 @@ use super::forecast::Forecast;
 use super::millis;
 use super::retention::{EvaluatedTag, Pruner};
 use crate::error::Error;
+use crate::fleet::{Fleet, runs_on};
 use crate::settings::StorageSettings;
 
 /// The maximum number of tags that the plan lists for one manifest.
@@ -31,6 +32,8 @@ pub struct Planned {
     pub goes_at_ms: Option<u64>,
     /// Why the manifest is removed or kept, in words.
     pub reason: String,
+    /// The number of machines on which it runs.
+    pub machines: usize,
 }
 
 /// What the retention rule of a repository says about its tags.
@@ -74,7 +77,8 @@ pub(super) fn plan(
         settings,
         repository,
         results,
-        forecast: Forecast::new(view, settings, &**fetcher, &uses.log),
+        fleet: &local.fleet,
+        forecast: Forecast::new(view, settings, &**fetcher, &uses.log, &local.fleet),
         now_ms,
     };
     let manifests = view.manifests(repository, after, limit)?;
@@ -86,6 +90,7 @@ struct Planner<'a> {
     settings: &'a StorageSettings,
     repository: &'a RepositoryName,
     results: &'a RuleResults,
+    fleet: &'a Fleet,
     forecast: Forecast<'a>,
     now_ms: u64,
 }
@@ -95,9 +100,13 @@ impl Planner<'_> {
         let expired_tags = self.results.expired.get(&digest).cloned().unwrap_or_default();
         // Raise the limit by the number of expired tags, because a kept tag may come after many expired ones.
         let mut tags = self.view.tags_of(self.repository, &digest, TAGS_MAX + expired_tags.len())?;
-        let (goes_at_ms, reason) = self.reason(&digest, &tags)?;
+        let machines = self.fleet.machines_of(self.view, self.repository, &digest)?.len();
+        let (goes_at_ms, reason) = match machines {
+            0 => self.reason(&digest, &tags)?,
+            _ => (None, format!("kept: {}", runs_on(machines))),
+        };
         tags.truncate(TAGS_MAX);
-        Ok(Planned { digest, tags, expired_tags, goes_at_ms, reason })
+        Ok(Planned { digest, tags, expired_tags, goes_at_ms, reason, machines })
     }
 
     /// When a manifest is removed (`None` if it is kept), and why.

@@ -7,7 +7,7 @@
 //! Three measures ensure this:
 //!
 //! 1. The rule is first evaluated with what this node knows. If that would remove a tag, the other members are asked
-//!    for their pushes and pulls, and the rule is evaluated again.
+//!    for their pushes, pulls and containers, and the rule is evaluated again.
 //! 2. If a member is unreachable, the rule is evaluated for the time at which that member last reported.
 //! 3. A removal names the push that was evaluated, so it does nothing to a tag that has been pushed again.
 //!
@@ -30,13 +30,13 @@ use crate::actor::Actor;
 use crate::checked::Freshness;
 use crate::error::Error;
 use crate::fetch::Fetch;
-use crate::keep::{DatedTag, ELSEWHERE, RetentionFacts, UNCONFIRMED, dated_tags};
+use crate::keep::{ELSEWHERE, RUNS, RetentionFacts, UNCONFIRMED, dated_tags};
 use crate::settings::StorageSettings;
 use crate::signature_tag::signature_subject;
 use crate::statistics::Content;
 use crate::storage::LocalStorage;
 
-pub use crate::keep::{EvaluatedTag, Keep, Retention};
+pub use crate::keep::{EvaluatedTag, Keep, RepositoryRules, Retention};
 
 /// The number of tags that are removed concurrently, so that their removals share disk syncs.
 const AT_ONCE: usize = 64;
@@ -54,6 +54,8 @@ pub struct Pruned {
     pub removed: Vec<Tag>,
     /// The number of tags that are kept.
     pub kept: u64,
+    /// Those of them that stay only because their image runs, each with the number of machines.
+    pub running: Vec<(Tag, usize)>,
 }
 
 /// Removes the tags that a retention rule does not keep.
@@ -79,11 +81,22 @@ impl Pruner {
         if !self.local.view()?.repository_exists(repository)? {
             return Err(Error::NameUnknown);
         }
-        let mut evaluated = self.evaluate(repository, keep, HashSet::new(), u64::MAX).await?;
+        let rules = RepositoryRules::only(keep);
+        self.local.fleet.refresh().await?;
+        let mut evaluated = self.evaluate(repository, rules.clone(), HashSet::new(), u64::MAX).await?;
+        if self.fetch_absent_images(repository, &evaluated).await {
+            evaluated = self.evaluate(repository, rules, HashSet::new(), u64::MAX).await?;
+        }
         self.keep_signatures_of_others(repository, &mut evaluated, &mut Inquiry::default()).await?;
         let (kept, expired_tags): (Vec<_>, Vec<_>) =
             evaluated.into_iter().partition(|evaluated| evaluated.kept.is_some());
-        let mut pruned = Pruned { removed: Vec::new(), kept: kept.len() as u64 };
+        let mut pruned = Pruned { kept: kept.len() as u64, ..Pruned::default() };
+        for EvaluatedTag { tag, digest, .. } in
+            kept.into_iter().filter(|evaluated| evaluated.kept == Some(RUNS))
+        {
+            let machines = self.local.fleet.machines_of(&self.local.view()?, repository, &digest)?;
+            pruned.running.push((tag, machines.len()));
+        }
         if dry_run {
             pruned.removed = expired_tags.into_iter().map(|evaluated| evaluated.tag).collect();
             return Ok(pruned);
@@ -95,6 +108,23 @@ impl Pruner {
         Ok(pruned)
     }
 
+    /// Fetches the manifests that only other members have, without which it is unknown whether their images run.
+    /// Returns whether there were any.
+    async fn fetch_absent_images(&self, repository: &RepositoryName, tags: &[EvaluatedTag]) -> bool {
+        let absent = tags.iter().filter(|evaluated| evaluated.kept == Some(ELSEWHERE));
+        let images = BTreeSet::from_iter(absent.map(|evaluated| &evaluated.digest));
+        for image in &images {
+            // The tags of an image that cannot be fetched stay.
+            let _ = self.local.fetch_manifests_of(&self.fetcher, repository, image).await;
+            self.job.advance(0);
+        }
+        !images.is_empty()
+    }
+
+    fn rules_of(&self, repository: &RepositoryName) -> RepositoryRules {
+        self.local.settings().rules_of(repository, self.fetcher.is_mirrored(repository))
+    }
+
     /// The tags that the settings `other` would remove but the current settings keep. The caller must have fetched
     /// the tags of the other members.
     pub async fn further_expiring(
@@ -103,14 +133,17 @@ impl Pruner {
         other: Arc<StorageSettings>,
     ) -> Result<Vec<Tag>, Error> {
         self.uses.synchronize().await?;
+        self.local.fleet.load().await?;
         let this = self.clone();
         let repository = repository.clone();
         let work = move || {
             let expiring = |settings: &StorageSettings| -> Result<BTreeSet<Tag>, Error> {
-                let rule = settings.retention_of(&repository, this.fetcher.is_mirrored(&repository));
-                let Some(Retention { keep, .. }) = rule else { return Ok(BTreeSet::new()) };
+                let rules = settings.rules_of(&repository, this.fetcher.is_mirrored(&repository));
+                if rules.is_empty() {
+                    return Ok(BTreeSet::new());
+                }
                 let tags =
-                    evaluate(&this, settings, &repository, &keep, &HashSet::new(), u64::MAX)?.into_iter();
+                    evaluate(&this, settings, &repository, &rules, &HashSet::new(), u64::MAX)?.into_iter();
                 Ok(tags
                     .filter(|evaluated| matches!(evaluated.kept, None | Some(ELSEWHERE)))
                     .map(|evaluated| evaluated.tag)
@@ -123,9 +156,11 @@ impl Pruner {
 
     /// The tags that the rule of a repository does not keep, as far as this node knows.
     pub async fn expiring(&self, repository: &RepositoryName) -> Result<Vec<Tag>, Error> {
-        let rule = self.local.settings().retention_of(repository, self.fetcher.is_mirrored(repository));
-        let Some(Retention { keep, .. }) = rule else { return Ok(Vec::new()) };
-        let tags = self.evaluate(repository, keep, HashSet::new(), u64::MAX).await?.into_iter();
+        let rules = self.rules_of(repository);
+        if rules.is_empty() {
+            return Ok(Vec::new());
+        }
+        let tags = self.evaluate(repository, rules, HashSet::new(), u64::MAX).await?.into_iter();
         Ok(tags.filter(|evaluated| evaluated.kept.is_none()).map(|evaluated| evaluated.tag).collect())
     }
 
@@ -137,16 +172,16 @@ impl Pruner {
         tag: &Tag,
         pushed_ms: u64,
     ) -> Result<bool, Error> {
-        let settings = self.local.settings();
-        let rule = settings.retention_of(repository, self.fetcher.is_mirrored(repository));
-        let Some(Retention { keep, .. }) = rule else { return Ok(false) };
-        let now_ms = self.local.runtime.clock.unix_ms();
-        if settings.is_immutable(repository, tag) || keep.covers_push(tag, pushed_ms, now_ms) {
+        if self.local.settings().is_immutable(repository, tag) {
             return Ok(false);
         }
-        let tags = dated_tags(&self.local.view()?.for_job(&self.job), repository)?;
-        let is_newer = |dated: &&DatedTag| dated.subject.is_none() && dated.since_ms > Some(pushed_ms);
-        Ok(tags.iter().filter(is_newer).count() >= keep.newest)
+        let others = dated_tags(&self.local.view()?.for_job(&self.job), repository)?;
+        Ok(self.rules_of(repository).would_remove(
+            &others,
+            tag,
+            pushed_ms,
+            self.local.runtime.clock.unix_ms(),
+        ))
     }
 
     /// Applies the retention rules to the repositories after the cursor `after`, and advances the cursor.
@@ -214,18 +249,19 @@ impl Pruner {
         {
             return Ok(Vec::new());
         }
-        let rule = self.local.settings().retention_of(repository, self.fetcher.is_mirrored(repository));
-        let Some(Retention { keep, .. }) = &rule else {
+        let rules = self.rules_of(repository);
+        if rules.is_empty() {
             return self.orphaned_signatures(repository, collected, inquiry).await;
-        };
-        let mut tags = self.evaluate(repository, keep.clone(), collected.clone(), u64::MAX).await?;
-        if tags.iter().all(|evaluated| evaluated.kept.is_some()) {
+        }
+        let mut tags = self.evaluate(repository, rules.clone(), collected.clone(), u64::MAX).await?;
+        if tags.iter().all(|evaluated| !matches!(evaluated.kept, None | Some(RUNS))) {
             return Ok(tags);
         }
-        let known_until_ms = match keep.pulled_within {
-            Some(_) => inquiry.known_until_ms(&self.uses, repository).await,
-            None => u64::MAX,
-        };
+        inquiry.learn_containers(&self.local).await?;
+        let mut known_until_ms = u64::MAX;
+        if rules.counts_pulls() {
+            known_until_ms = inquiry.known_until_ms(&self.uses, repository).await;
+        }
         // Keep all tags if a member has never reported its pulls (0), or if removals are paused.
         if known_until_ms == 0 || !self.may_expire(repository, inquiry).await {
             for evaluated in &mut tags {
@@ -233,7 +269,7 @@ impl Pruner {
             }
             return Ok(tags);
         }
-        let mut tags = self.evaluate(repository, keep.clone(), collected, known_until_ms).await?;
+        let mut tags = self.evaluate(repository, rules, collected, known_until_ms).await?;
         self.keep_signatures_of_others(repository, &mut tags, inquiry).await?;
         Ok(tags)
     }
@@ -252,7 +288,8 @@ impl Pruner {
         {
             return Ok(Vec::new());
         }
-        let mut tags = self.evaluate(repository, Keep::default(), collected.clone(), u64::MAX).await?;
+        let mut tags =
+            self.evaluate(repository, RepositoryRules::default(), collected.clone(), u64::MAX).await?;
         tags.retain(|evaluated| evaluated.image.as_ref().is_some_and(|image| collected.contains(image)));
         self.keep_signatures_of_others(repository, &mut tags, inquiry).await?;
         Ok(tags)
@@ -299,19 +336,20 @@ impl Pruner {
         Ok(())
     }
 
-    /// Evaluates `keep` on a blocking thread. The pushes and pulls of all members are known until `until_ms`;
+    /// Evaluates `rules` on a blocking thread. The pushes and pulls of all members are known until `until_ms`;
     /// `u64::MAX` means that none are assumed to be missing.
     async fn evaluate(
         &self,
         repository: &RepositoryName,
-        keep: Keep,
+        rules: RepositoryRules,
         collected: HashSet<Digest>,
         until_ms: u64,
     ) -> Result<Vec<EvaluatedTag>, Error> {
         self.uses.synchronize().await?;
+        self.local.fleet.load().await?;
         let this = self.clone();
         let repository = repository.clone();
-        let work = move || evaluate(&this, &this.local.settings(), &repository, &keep, &collected, until_ms);
+        let work = move || evaluate(&this, &this.local.settings(), &repository, &rules, &collected, until_ms);
         self.local.runtime.blocking("retention", work).await?
     }
 
@@ -427,13 +465,13 @@ fn evaluate(
     pruner: &Pruner,
     settings: &StorageSettings,
     repository: &RepositoryName,
-    keep: &Keep,
+    rules: &RepositoryRules,
     collected: &HashSet<Digest>,
     until_ms: u64,
 ) -> Result<Vec<EvaluatedTag>, Error> {
     let local = &*pruner.local;
     let view = local.view()?.for_job(&pruner.job);
-    keep.evaluate(&RetentionFacts {
+    let mut tags = rules.evaluate(&RetentionFacts {
         view: &view,
         repository,
         collected,
@@ -442,5 +480,18 @@ fn evaluate(
         grace: local.settings.gc_grace,
         is_immutable: &|tag| settings.is_immutable(repository, tag),
         last_pull: &|image| pruner.uses.log.last_pull(&view, repository, image),
-    })
+    })?;
+    if local.fleet.is_empty()? {
+        return Ok(tags);
+    }
+    let is_of_swarm = view.member()?.is_some() && !pruner.fetcher.is_mirrored(repository);
+    for evaluated in tags.iter_mut().filter(|evaluated| evaluated.kept.is_none()) {
+        if local.fleet.runs(&view, repository, &evaluated.digest)? {
+            evaluated.kept = Some(RUNS);
+        } else if is_of_swarm && view.manifest_head(repository, &evaluated.digest)?.is_none() {
+            // A machine may know the image only by a digest that its manifest lists.
+            evaluated.kept = Some(ELSEWHERE);
+        }
+    }
+    Ok(tags)
 }

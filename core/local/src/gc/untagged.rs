@@ -52,6 +52,7 @@ impl GarbageCollector {
             let why = "a member of the swarm does not answer, so it is unknown which manifests have a tag: try again";
             return Err(Error::Unavailable(why.to_owned()));
         }
+        run.inquiry.learn_containers(&self.local).await?;
 
         // List the manifests to remove. `others` is the swarm, if other members have replicas of the repository.
         let mut others = if member.is_some() { fetcher.names().0.as_deref() } else { None };
@@ -131,7 +132,7 @@ impl GarbageCollector {
 }
 
 impl Run<'_> {
-    /// The manifests that no tag, index, subject or running push keeps, and that were not used for `unused_for`.
+    /// The manifests that no tag, index, subject, container or running push keeps, and that were not used for `unused_for`.
     /// `others` is set if other members have replicas of the repository.
     fn untagged(
         &self,
@@ -156,6 +157,9 @@ impl Run<'_> {
             let used_ms = unused.since_ms.max(self.gc.uses.log.last_pull(&view, repository, &digest)?);
             let is_used = !unused_for.is_zero() && used_ms.saturating_add(millis(unused_for)) > self.now_ms;
             if is_being_pushed || is_used || view.keeper(repository, &digest)?.is_some() {
+                continue;
+            }
+            if self.local.fleet.runs(&view, repository, &digest)? {
                 continue;
             }
             let pusher =

@@ -58,6 +58,7 @@ pub(super) struct Inquiry {
     gathered: HashMap<RepositoryName, Result<(), UsesUnavailable>>,
     /// The members that did not answer, and are not asked again.
     failed: HashSet<String>,
+    has_learned_containers: bool,
     /// The first reason why this run keeps content that may have expired.
     pub(super) problem: Option<String>,
 }
@@ -92,6 +93,15 @@ impl Inquiry {
             Ok(()) => u64::MAX,
             Err(error) => error.known_until_ms,
         }
+    }
+
+    /// Brings the reports of containers up to date, once. The last report of an absent member still counts.
+    pub(super) async fn learn_containers(&mut self, local: &LocalStorage) -> Result<(), Error> {
+        if !self.has_learned_containers {
+            local.fleet.refresh().await?;
+            self.has_learned_containers = true;
+        }
+        Ok(())
     }
 
     /// Keeps the outcome for [`UseTracker::problem`].
@@ -190,8 +200,7 @@ impl UseTracker {
         digest: &Digest,
         is_mirrored: bool,
     ) -> Result<bool, Error> {
-        let rule = self.local.settings().retention_of(repository, is_mirrored);
-        if rule.is_some_and(|rule| rule.keep.pulled_within.is_some()) {
+        if self.local.settings().rules_of(repository, is_mirrored).counts_pulls() {
             return Ok(true);
         }
         let view = self.local.view()?;

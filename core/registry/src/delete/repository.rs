@@ -50,13 +50,14 @@ struct Removal<'a> {
 
 impl Deleter {
     /// Deletes everything in a repository; stops after about `limit`. Deletes nothing if the repository has an
-    /// immutable tag.
+    /// immutable tag, or an image that runs.
     pub fn delete_repository<'a>(
         &'a self,
         repository: &'a RepositoryName,
         limit: Duration,
     ) -> BoxFuture<'a, Result<Removed, Error>> {
         Box::pin(async move {
+            self.check_containers(repository, None).await?;
             let _admission = self.local.admit(repository).await?;
             self.delete_admitted(repository, limit).await
         })

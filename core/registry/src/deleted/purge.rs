@@ -55,6 +55,8 @@ pub struct Purged {
     pub missing: Vec<String>,
     /// The agents and guests that have not confirmed it. They are asked once the members have nothing left to do.
     pub caches: UnconfirmedCaches,
+    /// The names of the machines that still have containers of the images.
+    pub machines: Vec<String>,
 }
 
 impl Purged {
@@ -142,6 +144,7 @@ impl Bin {
         Box::pin(async move {
             self.local.writable()?;
             let target = Target { repository: repository.clone(), image: reference.map(ToString::to_string) };
+            self.local.fleet.refresh_own().await?;
             let mut purged = self.start_purge(&target, Starter::Request).outcome().await?;
             if purged.missing.is_empty() && purged.exposed.is_empty() {
                 purged.caches = Box::pin(self.wait_for_caches(repository)).await?;
@@ -343,7 +346,10 @@ impl Bin {
         }
         let keeps_all_layers =
             record.layers().any(|layers| layers.iter().all(|layer| kept.contains_key(layer)));
+        self.local.fleet.load().await?;
+        let machines = self.local.fleet.machines_with(repository, &record.digests())?;
         let purged = Purged {
+            machines: machines.iter().map(|reported| reported.machine.name.to_string()).collect(),
             images: record.listed(),
             bytes,
             kept,

@@ -421,7 +421,7 @@ impl Rename {
     async fn delete(&self, repository: &RepositoryName) -> Result<(), Error> {
         self.job.begin_step("images deleted", None);
         loop {
-            match self.registry.deleter().delete_repository(repository, DELETED_WITHIN).await {
+            match self.registry.deleter().forced(true).delete_repository(repository, DELETED_WITHIN).await {
                 Ok(removed) if !removed.complete => self.job.advance(removed.manifests as usize),
                 Ok(_) | Err(Error::NameUnknown) => return Ok(()),
                 Err(error) => return Err(error),

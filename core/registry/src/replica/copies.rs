@@ -24,6 +24,9 @@ const TAGS_MAX: usize = 100;
 /// manifest is treated as having an unlimited lifetime.
 const PARENTS_MAX: usize = 8;
 
+/// An image that runs counts as used this often. A finer time would change its lifetime in every round of replication.
+const RUNNING_USED_EVERY_MS: u64 = 3_600_000;
+
 /// The limited lifetime of a manifest that no tag protects from garbage collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lifetime {
@@ -37,7 +40,7 @@ pub struct Lifetime {
 
 impl Replicas {
     /// How long garbage collection keeps a manifest; `None` for no limit. The grace period after a deletion only counts
-    /// if the manifest is still pulled.
+    /// if the manifest is still pulled, or runs.
     pub fn lifetime(
         &self,
         view: &View,
@@ -53,8 +56,13 @@ impl Replicas {
                     let Some(unused) = view.unused_since(ReferenceKind::Manifest, repository, &root)? else {
                         break;
                     };
-                    let used_ms =
+                    let mut used_ms =
                         unused.since_ms.max(self.gc.uses.log.last_recorded(view, repository, &root)?);
+                    // Until the reports are read, seconds after the start, only pulls count.
+                    if self.local.fleet.runs(view, repository, &root) == Ok(true) {
+                        let now_ms = self.local.runtime.clock.unix_ms();
+                        used_ms = used_ms.max(now_ms - now_ms % RUNNING_USED_EVERY_MS);
+                    }
                     // `Released` means that a tag or parent was deleted. Equal times mean that nothing used it since.
                     let is_deleted = unused.cause == UnusedCause::Released && used_ms == unused.since_ms;
                     let until_ms = if is_deleted {

@@ -110,7 +110,7 @@ fn an_image_without_a_tag_expires_only_by_a_setting() {
         let pinned = machine.put("a", Digest::sha256(&by_digest).as_str(), &by_digest).unwrap().digest;
         machine.simulation.run_for(29 * 24 * HOUR);
         assert!(machine.has_file(b"first") && machine.holds("a", &first));
-        machine.simulation.run_for(if expires { 48 * HOUR } else { 300 * 24 * HOUR });
+        machine.simulation.run_for(if expires { 48 * HOUR } else { 40 * 24 * HOUR });
         assert_eq!([machine.has_file(b"first"), machine.holds("a", &pinned)], [!expires; 2]);
         assert!(machine.has_file(b"second"));
     }

@@ -117,7 +117,7 @@ fn retention_rules_determine_which_tags_are_kept() {
         pushed_within: Some(5 * DAY),
         pulled_within: Some(3 * DAY),
         tags: vec![Pattern::parse_tags("v*").unwrap()],
-        untagged_for: None,
+        ..Keep::default()
     };
     let retention = vec![Retention { repositories: Pattern::parse("ci/**").unwrap(), keep }];
     let immutable = ImmutableTags {

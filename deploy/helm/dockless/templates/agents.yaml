@@ -4,8 +4,11 @@
 {{- $servers := include "dockless.agentServers" . }}
 {{- $share := $agents.containerd.share }}
 {{- if not (kindIs "bool" $share) }}{{ $share = or (not $servers) (not (empty $agents.imported)) }}{{ end }}
+{{- if and $share (not $agents.containerd.socket) }}{{ fail "agents.containerd.share needs agents.containerd.socket" }}{{ end }}
+{{- /* Agents with servers report the containers of their machine. */}}
+{{- $hasSocket := or $share (and $servers $agents.containerd.socket) }}
 {{- /* Only directories that were asked for must exist. */}}
-{{- $directory := ternary "Directory" "DirectoryOrCreate" (kindIs "bool" $agents.containerd.share) }}
+{{- $directory := ternary "Directory" "DirectoryOrCreate" (and $share (kindIs "bool" $agents.containerd.share)) }}
 {{- $tables := list }}
 {{- range $agents.upstreams }}
 {{- $pairs := list }}
@@ -92,6 +95,10 @@ spec:
             {{- if $share }}
             - { name: DOCKLESS_ENGINE, value: "unix://{{ $agents.containerd.socket }}" }
             - { name: DOCKLESS_SWARM_ENGINES, value: "**" }
+            {{- else if $hasSocket }}
+            - { name: DOCKLESS_ENGINE, value: "unix://{{ $agents.containerd.socket }}" }
+            # An empty list: no image of containerd is served.
+            - { name: DOCKLESS_ENGINE_SHARE, value: "," }
             {{- else }}
             - { name: DOCKLESS_ENGINE, value: "" }
             {{- end }}
@@ -128,8 +135,10 @@ spec:
             {{- if $agents.caSecretName }}
             - { name: ca, mountPath: /etc/dockless/ca, readOnly: true }
             {{- end }}
-            {{- if $share }}
+            {{- if $hasSocket }}
             - { name: socket, mountPath: {{ dir $agents.containerd.socket | quote }}, readOnly: true }
+            {{- end }}
+            {{- if $share }}
             - { name: content, mountPath: {{ $agents.containerd.root | quote }}, readOnly: true }
             {{- end }}
             {{- if $agents.config }}
@@ -147,9 +156,11 @@ spec:
         {{- with $agents.caSecretName }}
         - { name: ca, secret: { secretName: {{ . }}, items: [{ key: ca.crt, path: ca.crt }] } }
         {{- end }}
-        {{- if $share }}
+        {{- if $hasSocket }}
         # The directory, because containerd makes a new socket when it restarts.
         - { name: socket, hostPath: { path: {{ dir $agents.containerd.socket | quote }}, type: {{ $directory }} } }
+        {{- end }}
+        {{- if $share }}
         - { name: content, hostPath: { path: {{ $agents.containerd.root | quote }}, type: {{ $directory }} } }
         {{- end }}
         {{- if $agents.config }}

@@ -12,6 +12,7 @@ use dockless_registry::Error;
 use dockless_rest::agents::{CONSENTS_PATH, PURGES_PATH};
 use dockless_rest::caches::REPORT_PATH;
 use dockless_rest::guests::{GREETING_PATH, PERMIT_HEADER};
+use dockless_rest::running::CONTAINERS_PATH;
 use dockless_v2 as v2;
 use http::{HeaderName, Method, StatusCode, header};
 
@@ -37,6 +38,7 @@ impl Handler {
         let method = request.parts.method.clone();
         match path {
             REPORT_PATH => Box::pin(self.answer_report(request)).await,
+            CONTAINERS_PATH => Box::pin(self.note_containers(request)).await,
             GREETING_PATH if method == Method::POST => {
                 request.record.route = "member";
                 let greeting = request.body.collect(GREETING_BYTES_MAX).await?;

@@ -27,6 +27,7 @@ use dockless_registry::access::{Action, Caller, Credentials, Refusal};
 use dockless_rest::agents::{CERTIFICATES_PATH, CONSENTS_PATH, PURGES_PATH, SERVERS_PATH};
 use dockless_rest::caches::REPORT_PATH;
 use dockless_rest::guests::RECEIPT_HEADER;
+use dockless_rest::running::CONTAINERS_PATH;
 use dockless_runtime::pool::Lease;
 use dockless_v2 as v2;
 use http::request::Parts;
@@ -94,6 +95,7 @@ impl Handler {
             "/healthz" | "/readyz" | "/metrics" => self.answer_health(&path, &query, request).await,
             SERVERS_PATH => Box::pin(self.list_servers(request)).await,
             REPORT_PATH => Box::pin(self.answer_report(request)).await,
+            CONTAINERS_PATH => Box::pin(self.note_containers(request)).await,
             CERTIFICATES_PATH => self.sign_certificates(&query, request),
             CONSENTS_PATH => Box::pin(self.list_consents(request)).await,
             PURGES_PATH => Box::pin(self.list_purged_copies(request)).await,

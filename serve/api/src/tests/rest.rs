@@ -339,6 +339,10 @@ fn every_described_operation_answers_as_described() {
             } else if path == "/replication" {
                 node.send(&line, &headers[..1], r#"{"name":"backup"}"#).expect(404);
                 continue;
+            } else if path == "/running" && method == "delete" {
+                // No machine has reported.
+                node.send(&line, &headers[..1], "").expect_error(404, "NAME_UNKNOWN");
+                continue;
             } else if path.starts_with("/volumes") {
                 node.send(&line, &headers[..1], "{}").expect_error(404, "UNSUPPORTED");
                 continue;
@@ -366,7 +370,7 @@ fn every_described_operation_answers_as_described() {
             answered += 1;
         }
     }
-    assert_eq!(answered, 59);
+    assert_eq!(answered, 60);
 }
 
 #[test]

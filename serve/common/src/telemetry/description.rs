@@ -288,6 +288,7 @@ impl Facts<'_> {
             O::AddOwnRule | O::ReplaceOwnRule | O::RemoveOwnRule => Change::Settings,
             O::Collect => Change::Collect,
             O::RunReplication => upkeep(RUN, &format!("the replication rule {}", self.text("name"))),
+            O::ForgetMachine => upkeep(("forget", "forgot"), "the containers of a machine"),
             O::CancelUploads => upkeep(("cancel", "cancelled"), "uploads"),
             O::BeginBackup => upkeep(("start", "started"), "a backup"),
             O::NoteBackup if self.flag("forget_schedule") == Some(true) => {

@@ -13,8 +13,8 @@ use super::grpc::{CallError, Channel, ResponseStream, Scope};
 use super::messages::{Image, Info, List, One, Plugin, ReadResponse, Text};
 use super::{BUILDS, FIRST_NAMESPACES};
 
-/// The longest list of images. containerd's own default limit is 16 MiB.
-const LIST_BYTES_MAX: usize = 64 << 20;
+/// The longest list of images or containers. containerd's own default limit is 16 MiB.
+pub(super) const LIST_BYTES_MAX: usize = 64 << 20;
 /// The longest piece of a blob; containerd sends 1 MiB at a time.
 const PIECE_BYTES_MAX: usize = 16 << 20;
 /// The most images of a namespace: as many as fit into docker's list.

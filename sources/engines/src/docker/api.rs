@@ -3,6 +3,7 @@
 use dockless_oci::Digest;
 use serde::Deserialize;
 
+use super::super::containers::parse_id;
 use super::super::driver::Image;
 use super::super::name::{EngineName, is_nameless};
 
@@ -36,6 +37,8 @@ pub(crate) struct Component {
 pub(crate) struct DockerInfo {
     #[serde(rename = "ID", default)]
     pub(crate) id: String,
+    #[serde(rename = "Name", default)]
+    pub(crate) host_name: Option<String>,
     #[serde(rename = "ServerVersion", default)]
     pub(crate) version: String,
     #[serde(rename = "Driver", default)]
@@ -139,8 +142,7 @@ impl Row {
 
     /// The image with its valid names, including digests if `by_digest`; `None` if its id is invalid.
     pub(crate) fn image(self, by_digest: bool) -> Option<Image> {
-        // Old versions of podman omit the algorithm.
-        let id = Digest::parse(&self.id).or_else(|_| Digest::parse(&format!("sha256:{}", self.id))).ok()?;
+        let id = parse_id(&self.id)?;
         let digests = self.digests.filter(|_| by_digest).into_iter().flatten();
         let names = self.tags.into_iter().flatten().chain(digests);
         let names = names.filter(|name| !is_nameless(name) && EngineName::parse(name).is_some()).collect();

@@ -26,6 +26,7 @@ use crate::blobs::EngineBlobs;
 use crate::containerd::directory::{Directory, DirectoryError};
 use crate::containerd::in_time;
 use crate::containerd::walk::{Missing, Walk};
+use crate::containers::Containers;
 
 /// How often an image is loaded if docker loses a snapshot each time.
 const LOADS_MAX: usize = 4;
@@ -71,7 +72,8 @@ impl DockerOverContainerd {
         let spool = resources.exports.spool().clone();
         let note = directory.as_ref().err();
         let note = note.map(|reason| exported(&data[0], reason));
-        let traits = EngineTraits { description, note, names_local: false };
+        let traits =
+            EngineTraits { description, note, names_local: false, host_name: about.host_name.clone() };
         let names = Names::new(socket.clone(), None, true);
         Self { resources, traits, socket, names, directory, spool, is_elsewhere: AtomicBool::default() }
     }
@@ -213,6 +215,10 @@ impl Driver for DockerOverContainerd {
             return Ok(None);
         }
         Ok(self.exported(image, digest, content.open(digest)).await?.filter(right))
+    }
+
+    async fn containers(&self, known: &Containers) -> Result<Containers, SourceError> {
+        super::containers::list(&self.socket, known).await
     }
 
     async fn load(&self, name: &str, load: &Load) -> Result<(), LoadError> {

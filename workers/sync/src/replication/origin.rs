@@ -116,7 +116,7 @@ impl Pass<'_> {
             let past = self.copier.source.repeat(|| self.source.past(&route.from, tag)).await?;
             return Ok(past.deletion_of(&record.digest).is_some_and(|one| one.is_guessed));
         }
-        Ok(self.runner.registry.retention().rule_of(&route.from).is_some()
+        Ok(!self.runner.registry.retention().rules_of(&route.from).is_empty()
             && (record.is_guessed || self.was_brought_with_guess(task, &record.digest)?))
     }
 

@@ -41,7 +41,8 @@ pub(super) struct Rule {
     repositories: Vec<String>,
     #[command(flatten)]
     keep: KeepFlags,
-    /// immutable: the tags that can be neither moved nor deleted; may be given several times
+    /// immutable: the tags that can be neither moved nor deleted; retention: the tags to which the rule applies; may be
+    /// given several times
     #[arg(long, value_name = "PATTERN", requires = "name", group = "fields")]
     tags: Vec<String>,
     /// policy: a file with a public key or certificate, one of which must have signed; may be given several times
