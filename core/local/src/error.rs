@@ -76,7 +76,7 @@ pub enum Error {
     /// The deletion concerns an image of which this number of machines have containers.
     #[error(
         "this would delete an image that {}: `dockless running` shows where, and `dockless rm --force` deletes it",
-        crate::fleet::runs_on(*.0)
+        runs_on(*.0)
     )]
     Running(usize),
     /// A tagged index lists the manifest.
@@ -266,4 +266,10 @@ impl From<EncryptionError> for Error {
             _ => Self::Denied(format!("the image cannot be decrypted: {error}")),
         }
     }
+}
+
+/// `runs on 12 machines`.
+#[must_use]
+pub fn runs_on(machines: usize) -> String {
+    format!("runs on {machines} machine{}", if machines == 1 { "" } else { "s" })
 }

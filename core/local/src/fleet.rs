@@ -28,6 +28,7 @@ pub use self::report::{ContainerGroup, GROUPS_MAX, Machine, MachineId, REPORT_BY
 pub use self::table::Reported;
 use self::table::Table;
 use crate::error::Error;
+pub use crate::error::runs_on;
 use crate::jobs::Jobs;
 
 /// How often a member compares its reports with other members, and how often one without any looks for work.
@@ -258,10 +259,4 @@ pub fn digests_of(
         Ok::<_, Error>(())
     })?;
     Ok(digests)
-}
-
-/// `runs on 12 machines`.
-#[must_use]
-pub fn runs_on(machines: usize) -> String {
-    format!("runs on {machines} machine{}", if machines == 1 { "" } else { "s" })
 }

@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::message::BLOCK_BYTES_MAX;
-
 /// The number of transfers whose durations are kept.
 const SAMPLES_MAX: usize = 32;
 /// The minimum number of transfers for an estimate of the usual duration.
@@ -22,6 +20,9 @@ const OVERDUE_MIN: Duration = Duration::from_millis(1_500);
 
 /// Links are fast if [`PIECE_BYTES_MIN`] take at most this long, as at 35 Mbit/s.
 const FAST_PIECE_MAX: Duration = Duration::from_millis(60);
+
+/// The maximum length of a block, and that of a streamed one on fast links.
+pub const BLOCK_BYTES_MAX: usize = 64 << 10;
 
 /// The size of a streamed block on other links: with its headers, it fills one TLS record.
 const SMALL_BLOCK_BYTES: usize = (16 << 10) - 64;

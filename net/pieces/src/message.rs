@@ -22,14 +22,12 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::exchange::Status;
+use crate::laggards::BLOCK_BYTES_MAX;
 use crate::piece_set::PieceSet;
 use crate::place::{Place, Role};
 
 /// The size of a message's header, which holds its type and length.
 pub const HEADER_BYTES: usize = 5;
-
-/// The maximum length of a block.
-pub const BLOCK_BYTES_MAX: usize = 64 << 10;
 
 /// The maximum length of any message: a list of hash states for a blob of 1 TiB.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;

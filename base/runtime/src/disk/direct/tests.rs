@@ -1,3 +1,5 @@
+//! Direct I/O writes the same bytes as the page cache, on the disks that are fast enough for it.
+
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
