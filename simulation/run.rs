@@ -5,7 +5,7 @@ mod demands;
 mod lines;
 mod maintenance;
 mod objects;
-mod operations;
+pub(crate) mod operations;
 mod pinned;
 mod slips;
 

@@ -13,6 +13,7 @@ mod names;
 mod objects;
 mod operations;
 mod outages;
+mod packing;
 mod partitions;
 mod reconnections;
 mod releases;

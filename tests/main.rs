@@ -57,6 +57,8 @@ mod once;
 #[cfg(test)]
 mod overview;
 #[cfg(test)]
+mod packing;
+#[cfg(test)]
 mod pieces;
 #[cfg(test)]
 mod problems;

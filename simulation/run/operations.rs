@@ -19,7 +19,7 @@ use crate::host::{Caller, Host, shown};
 use crate::plan::{Contest, Fault, Operation};
 use crate::reached::Rare;
 
-const OLD: &str = "team/old";
+pub(crate) const OLD: &str = "team/old";
 const NEW: &str = "team/moved";
 
 /// Longer than a member reuses what it has learned of a tag.
@@ -332,7 +332,7 @@ async fn purge(host: &Host) -> Response {
 }
 
 /// Whether the command would end with 0.
-fn is_confirmed(purge: &Response) -> bool {
+pub(crate) fn is_confirmed(purge: &Response) -> bool {
     purge.status == 200 && ["missing", "exposed"].iter().all(|field| purge.json()[field] == json!([]))
 }
 
@@ -343,7 +343,7 @@ async fn send(host: &Host, method: &str, target: &str, content: Option<&Content>
 }
 
 /// Pushes to the old name. Returns the last response, or the first that failed.
-async fn push(host: &Host, reference: &str, image: &Image) -> Response {
+pub(crate) async fn push(host: &Host, reference: &str, image: &Image) -> Response {
     for blob in image.blobs() {
         let response =
             send(host, "POST", &format!("/v2/{OLD}/blobs/uploads/?digest={}", blob.digest), Some(blob)).await;
@@ -355,7 +355,7 @@ async fn push(host: &Host, reference: &str, image: &Image) -> Response {
 }
 
 /// Whether a pull gets the whole image, or 404 for its manifest. Anything else is an error.
-async fn serves(host: &Host, repository: &str, reference: &str, image: &Image) -> Checked<bool> {
+pub(crate) async fn serves(host: &Host, repository: &str, reference: &str, image: &Image) -> Checked<bool> {
     let blobs = image.blobs().map(|blob| (format!("blobs/{}", blob.digest), blob));
     for (path, content) in [(format!("manifests/{reference}"), &image.manifest)].into_iter().chain(blobs) {
         let response = send(host, "GET", &format!("/v2/{repository}/{path}"), None).await;

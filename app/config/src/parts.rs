@@ -64,6 +64,7 @@ impl Settings {
             gc_grace: self.gc.grace.0,
             gc_untagged_after: self.gc.untagged_after.map(|time| time.0.unwrap_or(Duration::MAX)),
             scrub_every: self.storage.scrub_every.0,
+            pack_after: self.storage.pack_after.0,
             quotas: self.storage.quotas.iter().map(quota_of).collect(),
             index: self.index.parts(),
             retention: self.gc.retention.iter().flat_map(Retention::parts).collect(),

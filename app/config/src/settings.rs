@@ -392,6 +392,9 @@ pub struct Storage {
     pub quotas: Vec<Quota>,
     /// The interval of the scrub, which slowly verifies all stored blobs; `never` disables it.
     pub(crate) scrub_every: PeriodOrNever,
+    /// Layers that were neither pushed nor pulled for this time are stored as deltas of similar ones. Those of the newest
+    /// image of a repository and of running images stay whole. `never` packs no further layers.
+    pub(crate) pack_after: PeriodOrNever,
 }
 
 /// A limit on what repositories hold.
@@ -538,7 +541,7 @@ impl Default for Manifests {
 
 impl Default for Storage {
     fn default() -> Self {
-        let scrub_every = PeriodOrNever(dockless_registry::StorageSettings::default().scrub_every);
+        let defaults = dockless_registry::StorageSettings::default();
         Self {
             driver: Driver::default(),
             s3: bucket::S3::default(),
@@ -549,7 +552,8 @@ impl Default for Storage {
             metadata_key_file: None,
             reserve: None,
             quotas: Vec::new(),
-            scrub_every,
+            scrub_every: PeriodOrNever(defaults.scrub_every),
+            pack_after: PeriodOrNever(defaults.pack_after),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Transfers a layer as a delta from a similar layer, its base. `dockless-delta` defines the format: a sequence of
 //! windows, each of which rebuilds one range of the layer.
 //!
-//! A node that lacks a layer names [similar](similar_layers) layers that it has. The sender [makes](maker) the delta in
+//! A node that lacks a layer names [similar](dockless_local::similar) layers that it has. The sender [makes](maker) the delta in
 //! the background and keeps it in its [`cache`]. Each response has the windows that are ready from an offset on, so the
 //! receiver begins before the delta is complete. The receiving side is in `download/delta.rs`.
 

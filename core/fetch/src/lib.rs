@@ -24,7 +24,6 @@ mod verified_stream;
 mod visibility;
 
 pub use compressor::ImageCompressor;
-pub use deltas::bases::similar_layers;
 pub use deltas::link::{LinkMemory, LinkSamples, LinkSpeed};
 pub use deltas::pushed::{IncomingLayer, LayerDelta, PushedLayers};
 pub use deltas::{

@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::fetch::Fetch;
 use crate::gc::eviction::Evictor;
 use crate::gc::forecast::Space;
+use crate::gc::packer::Packer;
 use crate::gc::plan::Planned;
 use crate::gc::{Collected, Cursor, GarbageCollector, Wait};
 
@@ -18,6 +19,7 @@ pub struct Collector {
     pub(crate) fetcher: Arc<dyn Fetch>,
     pub(crate) gc: Arc<GarbageCollector>,
     pub(crate) evictor: Arc<Evictor>,
+    pub(crate) packer: Option<Arc<Packer>>,
 }
 
 impl Collector {
@@ -75,6 +77,32 @@ impl Collector {
         limit: Duration,
     ) -> BoxFuture<'_, Result<(Collected, Cursor), Error>> {
         Box::pin(async move { self.gc.collect(&self.fetcher, wait, limit, cursor).await })
+    }
+
+    /// Like `collect_from`. After a run that does not wait, it also packs the cold layers.
+    pub fn collect_and_pack(
+        &self,
+        cursor: Cursor,
+        wait: Wait,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<(Collected, Cursor), Error>> {
+        Box::pin(async move {
+            let mut done = Collected { complete: true, ..Collected::default() };
+            let is_packing = cursor == Cursor::Packing;
+            if !is_packing {
+                let next;
+                (done, next) = self.collect_from(cursor, wait, limit).await?;
+                if !done.complete || wait == Wait::Full {
+                    return Ok((done, next));
+                }
+            }
+            if let Some(packer) = &self.packer {
+                let packed = packer.pack_now(is_packing, limit).await?;
+                done.complete = packed.is_some();
+                done.packed = packed.unwrap_or_default();
+            }
+            Ok((done, Cursor::Packing))
+        })
     }
 
     /// Predicts when and why the manifests of a repository will be removed or kept. Covers up to `limit` manifests,

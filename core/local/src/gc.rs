@@ -17,6 +17,7 @@ mod due;
 pub mod eviction;
 mod files;
 pub mod forecast;
+pub(crate) mod packer;
 pub mod plan;
 mod pulled;
 pub mod remains;
@@ -37,6 +38,7 @@ use dockless_oci::manifest::ReferenceKind;
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_runtime::{Backoff, Job, ProblemKind, Runtime, timeout};
 use dockless_spans::Layers;
+use dockless_store::PackedTotals;
 use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -108,6 +110,8 @@ pub struct Collected {
     pub files: u64,
     /// Their size in bytes.
     pub bytes: u64,
+    /// The layers that were packed.
+    pub packed: PackedTotals,
     /// Whether everything was checked. If not, another run continues.
     pub complete: bool,
 }
@@ -136,6 +140,8 @@ pub enum Cursor {
     Blobs(Option<(RepositoryName, Digest)>),
     /// Deleting the files of blobs that no repository has.
     Files(Option<Digest>),
+    /// Waiting for the round of packing that follows a run with [`Wait::None`].
+    Packing,
 }
 
 impl Default for Cursor {
@@ -460,7 +466,8 @@ impl GarbageCollector {
         let view = self.local.view()?.for_job(&job);
         let this = self.clone();
         let work = move || {
-            Forecast::new(&view, &this.local.settings(), &*fetcher, &this.uses.log, &this.local.fleet).space()
+            Forecast::new(&view, &this.local.settings(), &*fetcher, &this.uses.log, &this.local.fleet)
+                .space(&this.local)
         };
         let (mut space, orphans) = self.local.runtime.blocking("forecast", work).await??;
         job.begin_step("unreferenced files measured", Some(orphans.len() as u64));
@@ -478,7 +485,15 @@ impl GarbageCollector {
     }
 
     async fn size_of(&self, digest: &Digest) -> Option<u64> {
-        self.local.blobs.open(digest).await.ok().flatten().map(|blob| blob.size)
+        let size = self.local.blobs.open(digest).await.ok()??.size;
+        let local = self.local.clone();
+        let digest = digest.clone();
+        self.local
+            .runtime
+            .blocking("measure a blob", move || local.freed_by_deleting(&digest, size))
+            .await
+            .ok()?
+            .ok()
     }
 
     pub(crate) async fn recent_space(

@@ -27,6 +27,7 @@ mod scrub;
 mod settings;
 mod shared_keys;
 mod signature_tag;
+pub mod similar;
 mod statistics;
 mod storage;
 mod survey;

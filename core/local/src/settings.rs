@@ -54,6 +54,8 @@ pub struct StorageSettings {
     pub index: IndexSettings,
     /// `storage.scrub_every`: how often all blobs are verified; `None` means never.
     pub scrub_every: Option<Duration>,
+    /// `storage.pack_after`: layers are stored as deltas after this time without a push or pull; `None` means never.
+    pub pack_after: Option<Duration>,
     /// `limits.cache_bytes_max`: the size of the cache for manifests and small blobs; 0 disables it.
     pub cache_bytes_max: usize,
     /// The data directory; `None` for a registry in memory.
@@ -70,6 +72,7 @@ impl Default for StorageSettings {
             gc_grace: Duration::from_secs(24 * 3600),
             gc_untagged_after: None,
             scrub_every: Some(Duration::from_secs(30 * 24 * 3600)),
+            pack_after: Some(Duration::from_secs(7 * 24 * 3600)),
             retention: Vec::new(),
             shared_retention: Vec::new(),
             contested_retention: Vec::new(),

@@ -76,6 +76,10 @@ pub trait Membership: Send + Sync {
     /// Whether all members are known to have this node's retention rules and immutable tags.
     fn shares_retention(&self) -> bool;
 
+    /// Whether all members are known to have this release's protocol. Until then, a member may return to the release
+    /// before.
+    fn is_upgraded(&self) -> bool;
+
     /// The name of another member whose configuration mirrors the repository.
     fn other_mirror(&self, repository: &RepositoryName) -> Option<String>;
 

@@ -9,6 +9,7 @@ use crate::collector::Collector;
 use crate::fetch::Fetch;
 use crate::gc::bin::LocalBin;
 use crate::gc::eviction::Evictor;
+use crate::gc::packer::Packer;
 use crate::gc::{self, GarbageCollector};
 use crate::quota::{Quotas, SpaceCollector};
 use crate::scrub::{self, Scrubber};
@@ -31,6 +32,8 @@ pub struct Upkeep {
     /// Regularly verifies the stored blobs.
     pub scrubber: Arc<Scrubber>,
     pub uploads: Arc<Uploads>,
+    /// `None` unless the blobs are on the disk.
+    packer: Option<Arc<Packer>>,
 }
 
 impl Upkeep {
@@ -55,12 +58,13 @@ impl Upkeep {
         local.fleet.start(local.stopping());
         runtime.spawn("garbage collector", gc::run(Arc::downgrade(&gc), Arc::downgrade(fetcher)));
         scrub::start(&scrubber, Arc::downgrade(fetcher));
-        Self { layers, gc, evictor, bin, quotas, scrubber, uploads }
+        let packer = Packer::start(&gc, &evictor, metrics);
+        Self { layers, gc, evictor, bin, quotas, scrubber, uploads, packer }
     }
 
     /// Returns a handle for garbage collection that reaches other nodes and registries through `fetcher`.
     pub fn collector(&self, fetcher: Arc<dyn Fetch>) -> Collector {
-        Collector { fetcher, gc: self.gc.clone(), evictor: self.evictor.clone() }
+        Collector { fetcher, gc: self.gc.clone(), evictor: self.evictor.clone(), packer: self.packer.clone() }
     }
 
     /// Applies changed settings for immutable tags, retention rules and quotas.

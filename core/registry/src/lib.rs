@@ -111,10 +111,11 @@ pub use dockless_fetch::{
     STORED_HEADER, SUPERSEDED_HEADER, Source, SourceBlob, SourceError, SourceKind, SourceReport,
     SourceStatus, SourceTraits, StreamedBlob, TagPast, UNCONFIRMED_HEADER, UNVERIFIED_HEADER, Upstream,
     UpstreamName, WITH_EARLIER, conformance, deletion_placeholder, fits_unconfirmed, public_name,
-    similar_layers, whole_windows,
+    whole_windows,
 };
 pub use dockless_index::{self as index, INDEX_BYTES_MAX};
 pub use dockless_local::gc::eviction::ReplicaHolders;
+pub use dockless_local::similar::similar_layers;
 pub use dockless_local::{
     Actor, AnnouncedChange, AwaitedImage, BackupTimes, BlobBody, BlobContent, BlobLink, Checked, Collector,
     Completeness, Copies, DeletedTags, Error, Freshness, FrozenVolumes, GuessedTimes, ImmutableTags,
@@ -129,5 +130,6 @@ pub use dockless_spans::{
     IfUnindexed, ImageProgress, ImageRecord, IndexSettings, IndexesFor, LayerPart, LazyImage,
     PART_MEDIA_TYPE, PartRequest, SPAN_RANGE_BYTES_MAX, SpanError,
 };
+pub use dockless_store::PackedTotals;
 pub use dockless_store::{Blob, BlobRead, StoreError, UploadId, UploadStatus, UploadWriter};
 pub use dockless_trust::signatures::{SIGNATURE_BYTES_MAX, merge_cosign_manifests};

@@ -11,6 +11,7 @@ mod lists;
 mod manifests;
 mod model;
 mod mounts;
+mod packing;
 mod retention;
 mod running;
 mod scans;

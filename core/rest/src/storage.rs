@@ -99,6 +99,20 @@ pub struct Deleted {
     pub files: u64,
     /// The size of these files.
     pub bytes: u64,
+    /// The layers that it packed, which it does only with `now`. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packed: Option<PackedLayers>,
+}
+
+/// Layers that are stored as deltas of similar ones.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PackedLayers {
+    /// Their number.
+    pub layers: u64,
+    /// Their size as whole files.
+    pub whole_bytes: u64,
+    /// The size of their deltas, and of the bases that are kept only for them.
+    pub bytes: u64,
 }
 
 /// What garbage collection will do in a repository.
@@ -279,12 +293,15 @@ pub struct DataUsage {
     pub bytes: u64,
     /// The same by the kind of the files. Kinds without files are left out.
     pub kinds: Vec<KindUsage>,
+    /// Absent if no layer is packed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packed: Option<PackedLayers>,
 }
 
 /// What one kind of files takes.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct KindUsage {
-    /// `images`, `unreferenced`, `transfers`, `volumes`, `cached_images`, `spans`, `exports`, `indexes`, `ledger`,
+    /// `images`, `packed`, `unreferenced`, `transfers`, `volumes`, `cached_images`, `spans`, `exports`, `indexes`, `ledger`,
     /// `quarantine`, `ballast` or `other`.
     pub kind: String,
     /// The kind in words.

@@ -14,6 +14,7 @@ use dockless_runtime::{Stat, async_trait};
 use crate::blob::{Blob, BlobRead};
 use crate::chain::ChainList;
 use crate::error::StoreError;
+use crate::packing::Packing;
 use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
 
 /// A file outside the store whose digest is proven, because all of its pieces were verified against a chain list.
@@ -62,6 +63,11 @@ pub trait BlobStore: Send + Sync {
     /// Whether blobs are kept on the disk of this node.
     fn is_on_disk(&self) -> bool {
         false
+    }
+
+    /// The packed layers on the disk of this node. A store in a bucket has only those from before its move.
+    fn packing(&self) -> Option<Arc<dyn Packing>> {
+        None
     }
 
     /// The SHA-256 blobs in buckets whose digests begin with the byte `first`, with their sizes.
@@ -202,7 +208,8 @@ pub trait BlobStore: Send + Sync {
     /// [`StoreError::Damaged`], [`StoreError::Io`].
     async fn scrub(&self, digest: &Digest, rate: u64) -> Result<Option<u64>, StoreError>;
 
-    /// Deletes blobs durably; returns the freed bytes. Missing blobs are ignored. Current readers can finish.
+    /// Deletes blobs durably; returns the freed bytes. Missing blobs are ignored. Current readers can finish. The
+    /// bytes of a base stay for its packed layers, until [`Packing::erase_base`].
     ///
     /// # Errors
     /// [`StoreError::Io`]; some of the blobs may be deleted.

@@ -929,6 +929,10 @@ impl BlobStore for BucketStore {
         }
     }
 
+    fn packing(&self) -> Option<Arc<dyn crate::Packing>> {
+        self.access.disk.packing()
+    }
+
     async fn begin(&self, upload: NewUpload) -> Result<UploadId, StoreError> {
         self.access.disk.begin(upload).await
     }

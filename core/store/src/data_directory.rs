@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! lock         locked while a process uses the directory
-//! format       "dockless data directory, format 1\n", and since 0.2.0 a line with the release that created it
+//! format       "dockless data directory, format 1\n", and since 0.2.0 a line with the release that created it.
+//!              Format 2 may have packed layers
 //! upgraded     the earlier release that has used the directory, the time of its upgrade, and the new release
 //! store/       blobs and uploads (this crate)
 //! ledger/      repositories, tags and manifests
@@ -43,8 +44,11 @@ use std::sync::Arc;
 use dockless_runtime::disk::{create_dir_durable, read_file, write_file_durable};
 use dockless_runtime::{Disk, DiskFile, OpenMode, StateFile};
 
-/// The format that this release writes. Newer formats are refused.
-pub const FORMAT: u32 = 1;
+/// The newest format, which is that of a directory with packed layers. Newer formats are refused.
+pub const FORMAT: u32 = 2;
+
+/// The format of a new directory, which earlier releases open too.
+const FORMAT_OF_NEW: u32 = 1;
 
 /// The text before the number in the file `format`.
 const STAMP_PREFIX: &str = "dockless data directory, format ";
@@ -198,6 +202,19 @@ impl DataDirectory {
             .map(str::to_owned)
     }
 
+    /// Raises the format before a layer is packed, because 0.4.0 would take that layer for lost and delete its base.
+    /// Blocks.
+    pub fn allow_packed_layers(disk: &dyn Disk, data: &Path) -> io::Result<()> {
+        let path = data.join("format");
+        let stamp = read_file(disk, &path, STAMP_BYTES_MAX)?;
+        if parse_stamp(&stamp) == Some(FORMAT) {
+            return disk.sync_dir(data);
+        }
+        let stamp = String::from_utf8_lossy(&stamp);
+        let (_, other_lines) = stamp.split_once('\n').unwrap_or_default();
+        write_file_durable(disk, &path, format!("{STAMP_PREFIX}{FORMAT}\n{other_lines}").as_bytes(), false)
+    }
+
     fn check_stamp(&self, disk: &dyn Disk) -> Result<(), DataDirectoryError> {
         let io = |error| DataDirectoryError::Io { path: self.path.clone(), error };
         let stamp = self.path.join("format");
@@ -218,7 +235,8 @@ impl DataDirectory {
                         Err(error) => return Err(io(error)),
                     }
                 }
-                let text = format!("{STAMP_PREFIX}{FORMAT}\n{RELEASE_PREFIX}{}\n", env!("CARGO_PKG_VERSION"));
+                let text =
+                    format!("{STAMP_PREFIX}{FORMAT_OF_NEW}\n{RELEASE_PREFIX}{}\n", env!("CARGO_PKG_VERSION"));
                 write_file_durable(disk, &stamp, text.as_bytes(), false).map_err(io)
             }
             Err(error) if error.kind() == ErrorKind::FileTooLarge => {

@@ -9,6 +9,7 @@ mod context;
 mod delete;
 mod incoming;
 mod layout;
+mod packing;
 mod prepare;
 mod reading;
 mod scrub;
@@ -28,13 +29,15 @@ use dockless_runtime::disk::{OpenMode, read_exact_at};
 use dockless_runtime::{Runtime, async_trait};
 use parking_lot::{Mutex, MutexGuard};
 
-pub use self::layout::{blob_path, incoming_path, quarantine_path};
+pub use self::layout::{blob_path, delta_path, incoming_path, quarantine_path};
+pub use self::packing::{PackedCheck, check_packed, has_dependants};
 pub use self::uploads::reader::UploadReader;
 
 use self::blobs::files::BlobFiles;
 use self::blobs::reader::Reader;
 use self::context::{Context, Pace};
 use self::layout::Layout;
+use self::packing::PackedLayers;
 use self::prepare::Shards;
 use self::uploads::live_status::LiveStatus;
 use self::uploads::marks::Marks;
@@ -46,6 +49,7 @@ use crate::blob::{Blob, BlobRead, READ_BYTES_MAX};
 use crate::blob_store::{BlobStore, VerifiedFile};
 use crate::chain::ChainList;
 use crate::error::StoreError;
+use crate::packing::{Form, Packing};
 use crate::progress::RunningHashes;
 use crate::settings::Settings;
 use crate::upload::{NewUpload, UploadId, UploadStatus, UploadWriter};
@@ -56,6 +60,7 @@ pub struct FilesystemStore {
     files: Arc<BlobFiles>,
     shards: Arc<Shards>,
     sessions: Arc<Sessions>,
+    packing: Arc<PackedLayers>,
 }
 
 /// The open uploads.
@@ -96,7 +101,9 @@ impl FilesystemStore {
             sessions.lock().insert(status.id.clone(), Arc::new(Session::dormant(status, slots)));
         }
         let files = Arc::new(BlobFiles::new(context.clone()));
-        Ok(Arc::new(Self { context, files, shards: Arc::new(shards), sessions: Arc::new(sessions) }))
+        let shards = Arc::new(shards);
+        let packing = Arc::new(PackedLayers::new(files.clone(), shards.clone()));
+        Ok(Arc::new(Self { context, files, shards, sessions: Arc::new(sessions), packing }))
     }
 
     async fn begin_upload(&self, upload: NewUpload) -> Result<UploadId, StoreError> {
@@ -181,15 +188,10 @@ impl Sessions {
 #[async_trait]
 impl BlobStore for FilesystemStore {
     async fn open(&self, digest: &Digest) -> Result<Option<Blob>, StoreError> {
-        let file = match self.files.opened(digest) {
-            Some(file) => Some(file),
-            None => {
-                let files = self.files.clone();
-                let digest = digest.clone();
-                self.context.runtime.blocking("open a blob", move || files.open(&digest)).await??
-            }
-        };
-        Ok(file.map(|file| Blob::new(file.size, Arc::new(Reader::new(self.files.clone(), file)))))
+        match self.files.opened(digest) {
+            Some(file) => Ok(Some(Blob::new(file.size, Arc::new(Reader::new(self.files.clone(), file))))),
+            None => self.packing.open(digest).await,
+        }
     }
 
     async fn size(&self, digest: &Digest) -> Result<Option<u64>, StoreError> {
@@ -198,11 +200,17 @@ impl BlobStore for FilesystemStore {
             return Ok(Some(size));
         }
         let disk = self.context.runtime.disk.clone();
-        match self.context.runtime.blocking("look for a blob", move || disk.stat(&path)).await? {
+        let packing = self.packing.clone();
+        let digest = digest.clone();
+        let look = move || match disk.stat(&path) {
             Ok(stat) => Ok(Some(stat.size)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(match packing.form(&digest)? {
+                Form::Whole { size, .. } | Form::Packed { size, .. } => Some(size),
+                Form::Absent => None,
+            }),
             Err(error) => Err(error.into()),
-        }
+        };
+        self.context.runtime.blocking("look for a blob", look).await?
     }
 
     fn is_open(&self, digest: &Digest) -> bool {
@@ -213,11 +221,14 @@ impl BlobStore for FilesystemStore {
         true
     }
 
+    fn packing(&self) -> Option<Arc<dyn Packing>> {
+        Some(Arc::new(self.packing.clone()))
+    }
+
     async fn chain_list(&self, digest: &Digest) -> Result<Option<ChainList>, StoreError> {
-        let files = self.files.clone();
+        let packing = self.packing.clone();
         let digest = digest.clone();
-        let list = move || Ok(files.open(&digest)?.and_then(|file| files.list(&file)));
-        self.context.runtime.blocking("read a chain list", list).await?
+        self.context.runtime.blocking("read a chain list", move || packing.chain_list(&digest)).await?
     }
 
     async fn begin(&self, upload: NewUpload) -> Result<UploadId, StoreError> {

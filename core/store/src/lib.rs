@@ -14,6 +14,7 @@ mod error;
 mod filesystem;
 pub mod fuzz;
 mod memory;
+mod packing;
 mod progress;
 mod settings;
 pub mod shared_uploads;
@@ -29,7 +30,11 @@ pub use bucket::{
 pub use chain::{ChainList, PIECE_BYTES_MAX, PIECE_BYTES_MIN, piece_bytes, piece_length};
 pub use data_directory::{DataDirectory, DataDirectoryError, FORMAT};
 pub use error::StoreError;
-pub use filesystem::{FilesystemStore, UploadReader, blob_path, incoming_path, quarantine_path};
+pub use filesystem::{
+    FilesystemStore, PackedCheck, UploadReader, blob_path, check_packed, delta_path, has_dependants,
+    incoming_path, quarantine_path,
+};
 pub use memory::MemoryStore;
+pub use packing::{Form, PackOutcome, PackedTotals, Packing};
 pub use settings::Settings;
 pub use upload::{NewUpload, NextUse, UploadId, UploadIdError, UploadStatus, UploadWriter};

@@ -239,6 +239,10 @@ impl BlobStore for SharedUploads {
         self.local.is_on_disk()
     }
 
+    fn packing(&self) -> Option<Arc<dyn crate::Packing>> {
+        self.local.packing()
+    }
+
     async fn list_buckets(&self, first: u8) -> Result<HashMap<Digest, u64>, StoreError> {
         self.local.list_buckets(first).await
     }

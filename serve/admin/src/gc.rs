@@ -43,7 +43,7 @@ pub(super) async fn collect(call: &mut Call<'_>) -> Result<Response<ResponseBody
 pub async fn run(registry: &Registry, run: Collect) -> Result<Collected, ApiError> {
     let cursor: Cursor = run.after.map(|after| parse_body(after.as_bytes())).transpose()?.unwrap_or_default();
     let wait = if run.now { Wait::None } else { Wait::Full };
-    let collected = registry.collector().collect_from(cursor, wait, RUN_MAX).await;
+    let collected = registry.collector().collect_and_pack(cursor, wait, RUN_MAX).await;
     let (done, cursor) =
         collected.map_err(|error| match (error, registry.collector().deletion_problem()) {
             (Error::Internal(_), Some(problem)) => {
@@ -58,6 +58,7 @@ pub async fn run(registry: &Registry, run: Collect) -> Result<Collected, ApiErro
         blobs: done.blobs,
         files: done.files,
         bytes: done.bytes,
+        packed: super::stored::packed_layers(done.packed),
     };
     if run.old_registry && done.complete {
         let swept = registry.deleter().sweep_old_registry().await?;

@@ -7,10 +7,10 @@ use dockless_common::error::ApiError;
 use dockless_common::query::Query;
 use dockless_meta::{Usage, View};
 use dockless_oci::RepositoryName;
-use dockless_registry::{Error, Page, Registry, SearchTerms};
+use dockless_registry::{Error, PackedTotals, Page, Registry, SearchTerms};
 use dockless_rest::operations as op;
 use dockless_rest::repositories::{NodeUsage, RepositoryRow, Totals, Usage as DiskUsage};
-use dockless_rest::storage::{DataUsage, KindUsage, Move, Moved, MovedBlobs};
+use dockless_rest::storage::{DataUsage, KindUsage, Move, Moved, MovedBlobs, PackedLayers};
 use http::Response;
 
 use super::gc::RUN_MAX;
@@ -76,7 +76,14 @@ pub(super) async fn disk(registry: &Registry) -> Result<Response<ResponseBody>, 
         let (kind, description) = content.names();
         KindUsage { kind: kind.to_owned(), description: description.to_owned(), bytes }
     });
-    json::<op::ShowDisk>(&DataUsage { bytes: usage.values().sum(), kinds: kinds.collect() })
+    let packed = registry.stored().packed_layers().and_then(packed_layers);
+    json::<op::ShowDisk>(&DataUsage { bytes: usage.values().sum(), kinds: kinds.collect(), packed })
+}
+
+/// `None` if there are no packed layers.
+pub(super) fn packed_layers(totals: PackedTotals) -> Option<PackedLayers> {
+    let PackedTotals { layers, whole_bytes, bytes } = totals;
+    (layers > 0).then_some(PackedLayers { layers, whole_bytes, bytes })
 }
 
 /// `POST storage/move`

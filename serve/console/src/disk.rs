@@ -135,6 +135,12 @@ async fn node(visit: &Visit<'_>) -> Result<Markup, ApiError> {
         h2 { "Data directory" }
         @if let Some(usage) = usage { (files(&usage)) }
         @else { p { "Its files are being counted. Load the page again in a moment." } }
+        @if let Some(packed) = registry.stored().packed_layers().filter(|packed| packed.layers > 0) {
+            p {
+                "Packing saves " (size(packed.saved_bytes())) ": " (count(packed.layers, "layer")) " of old images in "
+                (size(packed.bytes)) " instead of " (size(packed.whole_bytes)) "."
+            }
+        }
         (used(&quotas?, registry.contents().is_distributed()))
         h2 { "Unused space" }
         @if let Some(space) = space { (freed(&space)) }

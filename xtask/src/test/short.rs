@@ -40,6 +40,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "objects::a_killed_node_has_every_object_that_it_acknowledged",
         "once::replication::every_member_of_a_swarm_falls_through",
         "overview::a_repository_is_described_by_its_image_and_counts_pulls",
+        "packing::old_releases_are_packed_and_no_reader_notices",
         "problems::an_upstream_that_is_down",
         "purged_copies::an_agent_deletes_spans_and_keeps_the_copies_of_other_registries",
         "releases::",

@@ -104,5 +104,5 @@ fn files(disk: &DataUsage) -> String {
         table.row(vec![output::size(kind.bytes), kind.description.clone()]);
     }
     table.row(vec![output::size(disk.bytes), "(the data directory)".to_owned()]);
-    format!("\n{}", table.render())
+    format!("\n{}{}", table.render(), disk.packed.map(gc::packed).unwrap_or_default())
 }

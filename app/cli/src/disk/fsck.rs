@@ -16,7 +16,9 @@ use dockless_oci::digest::Hasher;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::Runtime;
 use dockless_runtime::disk::{Disk, OpenMode, RealDisk, rename_durable};
-use dockless_store::{DataDirectory, DataDirectoryError, blob_path, quarantine_path};
+use dockless_store::{
+    DataDirectory, DataDirectoryError, PackedCheck, blob_path, check_packed, has_dependants, quarantine_path,
+};
 use serde::Serialize;
 
 use self::bucket::{Buckets, GIVE_CONFIG, InBucket};
@@ -263,6 +265,11 @@ impl Fsck {
                     })?;
                 }
                 if state == Some(State::Missing) {
+                    state = self.look_for_packed(&**disk, store, digest, &progress).map_err(|error| {
+                        Failure::failed(format!("cannot check the packed layer {digest}: {error}"))
+                    })?;
+                }
+                if state == Some(State::Missing) {
                     let row = view.shared_blob(digest).map_err(|error| broken(&error))?;
                     let generation = row.filter(|row| row.is_stored).map(|row| row.generation);
                     match buckets.look(digest, *size, generation).await? {
@@ -298,6 +305,9 @@ impl Fsck {
             if view.orphan(&digest).map_err(|error| broken(&error))?.is_some() {
                 continue;
             }
+            if has_dependants(&**disk, store, &digest).map_err(unlisted)? {
+                continue;
+            }
             if self.repair && unknown == State::Unused {
                 let path = blob_path(store, &digest);
                 // Not removed: a ledger that was lost or rolled back does not know the files that it needs.
@@ -308,6 +318,26 @@ impl Fsck {
             report.findings.push(Finding { state: unknown, digest, repositories: Vec::new() });
         }
         Ok(report)
+    }
+
+    /// Rebuilds a blob that has no whole file. Returns its problem, if there is one.
+    fn look_for_packed(
+        &self,
+        disk: &dyn Disk,
+        store: &Path,
+        digest: &Digest,
+        progress: &CopyBar,
+    ) -> io::Result<Option<State>> {
+        match check_packed(disk, store, digest, |bytes| progress.add(bytes))? {
+            PackedCheck::Sound => Ok(None),
+            PackedCheck::Absent => Ok(Some(State::Missing)),
+            PackedCheck::Damaged { path, quarantine } => {
+                if self.repair {
+                    rename_durable(disk, &path, &quarantine)?;
+                }
+                Ok(Some(State::Damaged))
+            }
+        }
     }
 
     /// Checks the volumes, and prints both results.

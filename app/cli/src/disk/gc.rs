@@ -7,7 +7,7 @@ use dockless_config::failure::Failure;
 use dockless_oci::target::Target;
 use dockless_registry::gc::{COLLECTION_JOB, USAGE_JOB};
 use dockless_rest::operations as op;
-use dockless_rest::storage::{Collect, Collected, Deleted, Freed, Unused};
+use dockless_rest::storage::{Collect, Collected, Deleted, Freed, PackedLayers, Unused};
 use serde::Serialize;
 
 use crate::NodeArgs;
@@ -24,7 +24,7 @@ A node also collects garbage automatically, without blocking pushes or pulls. It
 removes deleted and unreferenced content after a day (`gc.grace`). Images that
 have lost their tag to another one stay, unless `gc.untagged_after` is set.")]
 pub(crate) struct Gc {
-    /// Do not wait for `gc.grace`; content of running uploads and pushes is kept
+    /// Do not wait for `gc.grace`, and pack cold layers; content of running uploads and pushes is kept
     #[arg(long, conflicts_with = "dry_run")]
     now: bool,
     /// Only show which tags and manifests will be deleted, and why
@@ -93,6 +93,7 @@ pub(super) async fn collect(
         all.blobs += deleted.blobs;
         all.files += deleted.files;
         all.bytes += deleted.bytes;
+        all.packed = deleted.packed;
         if complete {
             return Ok(warning);
         }
@@ -106,7 +107,18 @@ pub(super) fn show_freed(all: &Deleted) -> Result<(), Failure> {
     }
     let manifests = output::count(all.manifests, "manifest");
     let files = output::count(all.files, "blob");
-    output::line(&format!("freed {}: {manifests}, {files}", output::size(all.bytes)))
+    output::line(&format!("freed {}: {manifests}, {files}", output::size(all.bytes)))?;
+    output::text(&all.packed.map(packed).unwrap_or_default())
+}
+
+/// A line about packed layers.
+pub(super) fn packed(packed: PackedLayers) -> String {
+    let layers = output::count(packed.layers, "layer");
+    format!(
+        "packed {layers}: {} instead of {}\n",
+        output::size(packed.bytes),
+        output::size(packed.whole_bytes)
+    )
 }
 
 /// A line about the bytes that will be freed, and when; empty if there are none.

@@ -12,6 +12,7 @@ use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::budget::BALLAST_FILE;
 use dockless_runtime::disk::{MountTable, resolve_links};
 use dockless_runtime::{BoxFuture, Disk, timeout};
+use dockless_store::PackedTotals;
 use parking_lot::Mutex;
 
 use crate::stored::Stored;
@@ -28,6 +29,8 @@ const HOLDERS_MAX: usize = 1_000;
 pub enum DiskContent {
     /// The blobs of pushed images and S3 objects, and of replicas.
     Images,
+    /// The deltas of packed layers, and the deleted bases that they depend on.
+    Packed,
     /// Blobs that no repository has.
     Unreferenced,
     /// Unfinished uploads and downloads.
@@ -59,6 +62,7 @@ impl DiskContent {
     pub fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::Images => ("images", "pushed images and replicas"),
+            Self::Packed => ("packed", "packed layers of old images"),
             Self::Unreferenced => ("unreferenced", "blobs of no repository"),
             Self::Transfers => ("transfers", "unfinished uploads and downloads"),
             Self::Volumes => ("volumes", "volumes"),
@@ -78,8 +82,12 @@ impl DiskContent {
     fn of(path: &Path) -> Option<Self> {
         let mut names = path.iter().map(|name| name.to_str().unwrap_or_default());
         Some(match (names.next().unwrap_or_default(), names.next().unwrap_or_default()) {
+            ("store", "blobs") if path.extension().is_some_and(|extension| extension == "base") => {
+                Self::Packed
+            }
             ("store", "blobs") => return None,
             ("store", "uploads" | "incoming") | ("swarm", "pieces") => Self::Transfers,
+            ("store", "packed" | "bases") => Self::Packed,
             ("store", "chains") | ("index", _) => Self::Indexes,
             ("store", "quarantine") => Self::Quarantine,
             ("volumes", _) => Self::Volumes,
@@ -136,6 +144,11 @@ impl Stored {
         })
     }
 
+    /// The packed layers, as of the latest measurement of the disk usage or a later count.
+    pub fn packed_layers(&self) -> Option<PackedTotals> {
+        self.local.blobs.packing()?.counted()
+    }
+
     /// Walks the data directory, and adds up the sizes of its files. Blocks.
     fn measure(&self) -> Result<DiskUsage, Error> {
         let disk = &*self.local.runtime.disk;
@@ -175,6 +188,9 @@ impl Stored {
             }
         }
         usage.retain(|_, bytes| *bytes > 0);
+        if let Some(packing) = self.local.blobs.packing() {
+            packing.count()?;
+        }
         Ok(usage)
     }
 

@@ -11,13 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use dockless_delta::{DeltaError, Encoder, Input, Wanted};
 use dockless_local::Error;
+use dockless_local::similar::have_similar_sizes;
 use dockless_oci::{Digest, RepositoryName};
 use dockless_runtime::{Lru, TaskLost};
 use dockless_store::StoreError;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::bases::have_similar_sizes;
 use super::cache::{DeltaCache, Stage};
 use super::{DeltaAnswer, DeltaEvent, DeltaRequest, Deltas, Pair, read_ranges};
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dockless_delta::{Encoder, Input, Wanted, window_buffer};
+use dockless_local::similar::have_similar_sizes;
 use dockless_oci::digest::Hasher;
 use dockless_oci::{Algorithm, Digest, RepositoryName};
 use dockless_runtime::DiskFile;
@@ -18,7 +19,6 @@ use dockless_runtime::disk::read_exact_at;
 use dockless_runtime::entropy::hex_id;
 use dockless_store::Blob;
 
-use super::bases::have_similar_sizes;
 use super::cache::{DeltaCache, DeltaWriter, Stage};
 use super::{DeltaEvent, Deltas, Pair, read_ranges};
 

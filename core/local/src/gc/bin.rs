@@ -366,12 +366,19 @@ impl LocalBin {
                 self.gc.note_deleted(repository, image)?;
             }
             let mut bytes = 0;
-            for digest in unneeded {
-                if self.local.view()?.orphan(&digest)?.is_some() {
+            for digest in &unneeded {
+                if self.local.view()?.orphan(digest)?.is_some() {
                     // An upload keeps this lock from announcing its file until it has linked the blob.
-                    let group_lock = self.local.file_lock(&digest).write().await;
+                    let group_lock = self.local.file_lock(digest).write().await;
                     let is_due = |orphan: &OrphanBlob| !orphan.expected || orphan.since_ms <= deleted_ms;
-                    bytes += self.gc.delete_files(group_lock, &[digest], is_due).await?.bytes;
+                    bytes +=
+                        self.gc.delete_files(group_lock, std::slice::from_ref(digest), is_due).await?.bytes;
+                }
+            }
+            // After all deletions, so that no purged layer is unpacked.
+            if let Some(packing) = self.local.blobs.packing() {
+                for digest in &unneeded {
+                    packing.erase_base(digest).await?;
                 }
             }
             let mut kept = BTreeSet::new();
@@ -380,7 +387,7 @@ impl LocalBin {
                 let is_manifest = view.manifest_head(repository, digest)?.is_some()
                     || view.bin().manifest(repository, digest)?.is_some();
                 drop(view);
-                if is_manifest || self.local.has_file(digest).await? {
+                if is_manifest || self.local.has_bytes_of(digest).await? {
                     kept.insert(digest.clone());
                 }
             }
@@ -441,8 +448,8 @@ impl LocalBin {
                 // Reading two repositories that hold the blob is enough to tell whether any other repository has it.
                 let is_only_here =
                     view.blob_holders(&blob, None, 2)?.iter().all(|holder| *holder == repository);
-                if is_only_here && counted.insert(blob) {
-                    bytes += size;
+                if is_only_here && counted.insert(blob.clone()) {
+                    bytes += self.local.freed_by_deleting(&blob, size)?;
                 }
             }
             let size = sizes.entry(repository).or_default();

@@ -16,6 +16,7 @@ use crate::fetch::Fetch;
 use crate::fleet::Fleet;
 use crate::page::scan;
 use crate::settings::StorageSettings;
+use crate::storage::LocalStorage;
 
 /// The maximum number of referrers that are read for one manifest.
 const PAGE: usize = 1_000;
@@ -83,7 +84,7 @@ impl<'a> Forecast<'a> {
 
     /// Returns the space that will become free, and separately the blobs that no repository has. These blobs are not
     /// counted in the space, because the ledger does not know their sizes.
-    pub(crate) fn space(mut self) -> Result<(Space, Vec<OrphanBlob>), Error> {
+    pub(crate) fn space(mut self, local: &LocalStorage) -> Result<(Space, Vec<OrphanBlob>), Error> {
         let mut blobs = HashSet::new();
         let mut manifests: Vec<ContentKey> = self.all_unused(ReferenceKind::Manifest)?;
         let mut seen: HashSet<ContentKey> = manifests.iter().cloned().collect();
@@ -114,7 +115,7 @@ impl<'a> Forecast<'a> {
         let mut space = Space::default();
         for digest in blobs {
             if let Some((removal, size)) = self.file(&digest)? {
-                space.add(removal.at_ms, size);
+                space.add(removal.at_ms, local.freed_by_deleting(&digest, size)?);
             }
         }
         let orphans = scan(|after: Option<&OrphanBlob>, limit| {

@@ -46,7 +46,7 @@ pub async fn remains(
     let mut found = Vec::new();
     for digest in digests {
         let mut holders = holders(&local.view()?, repository, digest)?;
-        if holders.is_empty() && local.has_file(digest).await? {
+        if holders.is_empty() && local.has_bytes_of(digest).await? {
             holders.push(Holder::Unknown);
         }
         found.extend(holders.into_iter().map(|holder| (digest.clone(), holder)));

@@ -10,7 +10,7 @@ use dockless_meta::view::View;
 use dockless_oci::manifest::{ManifestFacts, ReferenceFact, ReferenceKind};
 use dockless_oci::{Digest, Reference, RepositoryName};
 use dockless_spans::{IsReferenced, SpanError};
-use dockless_store::{Blob, Sharing, StoreError};
+use dockless_store::{Blob, Form, Sharing, StoreError};
 
 use super::LocalStorage;
 use crate::cache::ITEM_BYTES_MAX;
@@ -166,6 +166,26 @@ impl LocalStorage {
             Some(repository) => Ok(view.blob(repository, digest)? == Some(stored)),
             None => Ok(digest.allows_size(stored)),
         }
+    }
+
+    /// Like [`LocalStorage::has_file`], and also true for a deleted blob that packed layers still depend on.
+    pub(crate) async fn has_bytes_of(&self, digest: &Digest) -> Result<bool, Error> {
+        if self.has_file(digest).await? {
+            return Ok(true);
+        }
+        let Some(packing) = self.blobs.packing() else { return Ok(false) };
+        Ok(packing.is_deleted_base(digest).await?)
+    }
+
+    /// The bytes that deleting a blob of `size` bytes frees: fewer if it is packed, and none if packed layers depend on
+    /// it. Blocks.
+    pub(crate) fn freed_by_deleting(&self, digest: &Digest, size: u64) -> Result<u64, Error> {
+        let Some(packing) = self.blobs.packing() else { return Ok(size) };
+        Ok(match packing.form(digest)? {
+            Form::Packed { delta_bytes, .. } => delta_bytes,
+            Form::Whole { is_base: true, .. } if packing.has_dependants(digest)? => 0,
+            Form::Whole { .. } | Form::Absent => size,
+        })
     }
 
     /// Reads a manifest from the ledger, verifies it, and adds it to the cache.

@@ -30,7 +30,7 @@ fn descriptor(manifest: &[u8]) -> serde_json::Value {
 
 impl Machine {
     /// Pushes an image with these layers, a moment after the last change. Returns its manifest.
-    fn push_layers(&self, repository: &str, reference: Option<&str>, layers: &[&[u8]]) -> Vec<u8> {
+    pub(super) fn push_layers(&self, repository: &str, reference: Option<&str>, layers: &[&[u8]]) -> Vec<u8> {
         layers.iter().chain([&&b"{}"[..]]).for_each(|blob| drop(self.push_blob(repository, blob)));
         self.push_bytes(repository, reference, image(layers, json!({})))
     }
@@ -41,7 +41,7 @@ impl Machine {
         manifest
     }
 
-    fn remove(&self, reference: &str) {
+    pub(super) fn remove(&self, reference: &str) {
         self.simulation.run_for(Duration::from_secs(1));
         let reference = Reference::parse(reference).unwrap();
         self.run(self.registry.deleter().delete(&context("app"), &reference, None)).unwrap();
@@ -62,7 +62,7 @@ impl Machine {
         listed.images.iter().map(|image| image.reference().to_string()).collect()
     }
 
-    fn keeps_file(&self, bytes: &[u8]) -> bool {
+    pub(super) fn keeps_file(&self, bytes: &[u8]) -> bool {
         self.run(self.registry.local.has_file(&Digest::sha256(bytes))).unwrap()
     }
 

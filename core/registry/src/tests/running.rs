@@ -48,7 +48,7 @@ fn report(host: &str, images: &[(&str, &Digest)]) -> Report {
 }
 
 impl Machine {
-    fn report(&self, host: &str, images: &[(&str, &Digest)]) {
+    pub(super) fn report(&self, host: &str, images: &[(&str, &Digest)]) {
         self.run(self.registry.running().note(report(host, images), None)).unwrap();
     }
 

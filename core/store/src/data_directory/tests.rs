@@ -57,7 +57,8 @@ fn stamps_are_read_strictly() {
     for (stamp, expected) in [
         ("dockless data directory, format 1\n", Said::Fine),
         ("dockless data directory, format 1\nand more\n", Said::Fine),
-        ("dockless data directory, format 2\n", Said::Newer(2)),
+        ("dockless data directory, format 2\n", Said::Fine),
+        ("dockless data directory, format 3\n", Said::Newer(3)),
         ("dockless data directory, format 4000000000\nwith more", Said::Newer(4_000_000_000)),
         ("dockless data directory, format 1", Said::Unreadable),
         ("dockless data directory, format 0\n", Said::Unreadable),

@@ -4,7 +4,7 @@ mod buffers;
 pub(crate) mod derived;
 mod direct_reader;
 pub(crate) mod files;
-mod open_file;
+pub(crate) mod open_file;
 pub(crate) mod reader;
 mod sending;
 mod verified;

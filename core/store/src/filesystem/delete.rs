@@ -12,7 +12,7 @@ use super::context::Context;
 use crate::error::StoreError;
 
 impl FilesystemStore {
-    /// All blobs with the metadata (`Stat`) of their files, unsorted. Reads only directories.
+    /// All whole blobs with the metadata (`Stat`) of their files, unsorted. Reads only directories.
     pub async fn blobs(&self) -> Result<Vec<(Digest, Stat)>, StoreError> {
         let context = self.context.clone();
         Ok(self.context.runtime.blocking("list blobs", move || list(&context)).await??)
@@ -35,14 +35,7 @@ impl FilesystemStore {
     /// Deletes a blob and returns the freed bytes. Current readers can finish. The deletion is not durable: after a
     /// power failure the blob may be back, undamaged.
     pub async fn remove(&self, digest: &Digest) -> Result<u64, StoreError> {
-        let digest_lock = self.files.lock(digest).await;
-        let files = self.files.clone();
-        let digest = digest.clone();
-        let job = move || {
-            let _digest_lock = digest_lock;
-            files.remove(&digest)
-        };
-        Ok(self.context.runtime.blocking("remove a blob", job).await??)
+        self.packing.remove(digest).await
     }
 }
 

@@ -153,7 +153,7 @@ fn write(context: &Context, path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Durably renames a synced file to the path of its blob. If a verified blob already exists, removes the file instead.
 /// The caller holds the lock of the digest.
-fn publish(
+pub(super) fn publish(
     files: &BlobFiles,
     shards: &Shards,
     path: &Path,

@@ -2,6 +2,11 @@
 //!
 //! ```text
 //! blobs/<algorithm>/<first two digits>/<hex>     whole, hashed, synced before it has this name
+//! blobs/sha256/<first two digits>/<hex>.base     a deleted blob that deltas still need
+//! packed/<first two digits>/<hex>                the delta of a packed layer, which then has no file in `blobs`
+//! bases/<first two digits>/<hex>/                exists if the blob stays whole for deltas
+//!     <hex>                                      an empty marker for each layer that depends on it
+//!     damaged                                    its file, if that failed its digest after the blob was deleted
 //! uploads/<id>/data                              what an upload holds
 //! uploads/<id>/state                             how far it is known to be good (`state_file`)
 //! chains/<algorithm>/<first two digits>/<hex>    derived: when the blob was hashed, its chain list (`derived`)
@@ -49,6 +54,36 @@ impl Layout {
 
     pub(crate) fn blob(&self, digest: &Digest) -> PathBuf {
         self.shard(digest).join(digest.hex())
+    }
+
+    pub(crate) fn delta_shard(&self, digest: &Digest) -> PathBuf {
+        self.root.join("packed").join(shard_name(digest))
+    }
+
+    pub(crate) fn delta(&self, digest: &Digest) -> PathBuf {
+        self.delta_shard(digest).join(digest.hex())
+    }
+
+    pub(crate) fn bases(&self) -> PathBuf {
+        self.root.join("bases")
+    }
+
+    pub(crate) fn base_shard(&self, digest: &Digest) -> PathBuf {
+        self.bases().join(shard_name(digest))
+    }
+
+    /// The directory with the markers of a base.
+    pub(crate) fn base(&self, digest: &Digest) -> PathBuf {
+        self.base_shard(digest).join(digest.hex())
+    }
+
+    /// It stays in the directory of the blob, because a power cut can lose a file that moves to another one.
+    pub(crate) fn deleted_base(&self, digest: &Digest) -> PathBuf {
+        self.blob(digest).with_extension("base")
+    }
+
+    pub(crate) fn damaged_base(&self, digest: &Digest) -> PathBuf {
+        self.base(digest).join("damaged")
     }
 
     pub(crate) fn uploads(&self) -> PathBuf {
@@ -102,6 +137,12 @@ impl Layout {
 #[must_use]
 pub fn blob_path(store: &Path, digest: &Digest) -> PathBuf {
     Layout::new(store.to_owned()).blob(digest)
+}
+
+/// The path of a packed layer's delta in the directory of a store.
+#[must_use]
+pub fn delta_path(store: &Path, digest: &Digest) -> PathBuf {
+    Layout::new(store.to_owned()).delta(digest)
 }
 
 /// The path at which a caller puts a file that the store should take over as a blob.

@@ -28,7 +28,7 @@ impl FilesystemStore {
             file => file.and_then(|file| file.stat().map(|stat| Some((file, stat)))),
         };
         let opened = self.context.runtime.blocking("check a blob", open).await??;
-        let Some((file, before)) = opened else { return Ok(None) };
+        let Some((file, before)) = opened else { return Box::pin(self.packing.scrub(digest, rate)).await };
         let mut hasher = Hasher::new(digest.algorithm());
         let mut offset = 0;
         while offset < before.size {
@@ -92,7 +92,7 @@ fn read_step(
 }
 
 /// Whether the disk cannot read the file, or the file has become shorter.
-fn is_lost_data(error: &io::Error) -> bool {
+pub(super) fn is_lost_data(error: &io::Error) -> bool {
     /// `EIO` on Linux.
     const EIO: i32 = 5;
     error.raw_os_error() == Some(EIO) || error.kind() == io::ErrorKind::UnexpectedEof

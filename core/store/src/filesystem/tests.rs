@@ -6,6 +6,7 @@ mod evicted;
 mod faults;
 mod incoming;
 mod large;
+mod packing;
 mod reads;
 mod restarts;
 

@@ -129,6 +129,16 @@ impl Membership for Cluster {
         member.protection.other_policies().into_iter().all(|policy| policy.is_some_and(agrees))
     }
 
+    fn is_upgraded(&self) -> bool {
+        let Some(member) = self.member() else { return true };
+        let roster = member.roster.get();
+        let own = member.profile().protocol;
+        member
+            .others()
+            .iter()
+            .all(|(id, _)| roster.profiles.get(id).is_some_and(|profile| profile.protocol >= own))
+    }
+
     fn other_mirror(&self, repository: &RepositoryName) -> Option<String> {
         let member = self.member()?;
         let (upstream, _) = repository.as_str().split_once('/')?;
