@@ -9,8 +9,13 @@ use crate::run::{Run, simulate};
 const ROUTES: &str = include_str!("../tests/access/routes.txt");
 
 /// The beginnings of the paths that plans leave out. They need a kernel, an engine, a second store or a guest.
-const LEFT_OUT: [&str; 4] =
-    ["/api/v1/volumes/", "/api/v1/prefetch/", "/api/v1/storage/move", "/api/v1/swarm/guest"];
+const LEFT_OUT: [&str; 5] = [
+    "/api/v1/volumes/",
+    "/api/v1/running",
+    "/api/v1/prefetch/",
+    "/api/v1/storage/move",
+    "/api/v1/swarm/guest",
+];
 
 /// The parts of `METHOD TARGET` without the query. A repository has two.
 fn parts(request: &str) -> Vec<String> {

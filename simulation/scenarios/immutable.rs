@@ -33,15 +33,17 @@ impl Scene {
         self.group.host(member).view().unwrap().rows_below(RowKind::TagVote.prefix()).unwrap().len()
     }
 
-    /// Cuts the power of member 0 while member 1 has voted for its push of `v1`.
-    async fn crash_after_a_vote(&self) {
+    /// Cuts the power of member 0 when another member has voted for its push of `v1`, before it learns of that.
+    /// Returns the voter.
+    async fn crash_after_a_vote(&self) -> usize {
         let crash = async {
-            while self.votes_at(1) == 0 {
+            while self.votes_at(1) + self.votes_at(2) == 0 {
                 self.group.world.clock.sleep(Duration::from_micros(100)).await;
             }
             self.group.inflict(0, Fault::PowerCut);
         };
         assert!(join(self.push_once(0, "v1", IMAGE), crash).await.0.status >= 500);
+        if self.votes_at(1) > 0 { 1 } else { 2 }
     }
 }
 
@@ -112,10 +114,10 @@ fn one_of_two_concurrent_pushes_gets_an_immutable_tag() {
 #[test]
 fn after_a_crash_amid_the_vote_only_the_same_image_gets_an_immutable_tag() {
     play(swarm(3, 3), RULE, async |scene| {
-        scene.crash_after_a_vote().await;
+        let voter = scene.crash_after_a_vote().await;
         // The vote outlasts a crash of the voter too.
-        scene.group.inflict(1, Fault::Kill);
-        scene.start(1).await;
+        scene.group.inflict(voter, Fault::Kill);
+        scene.start(voter).await;
         scene.wait(60).await;
         scene.expect_not_set(2, "v1", PLATFORM).await;
         scene.push_once(2, "v1", IMAGE).await.expect(201);

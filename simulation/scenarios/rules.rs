@@ -22,8 +22,8 @@ impl Scene {
     }
 
     async fn push_three_tags(&self) {
-        for tag in ["v1", "v2", "v3"] {
-            self.push(0, APP, tag, IMAGE).await;
+        for (tag, image) in [("v1", 2), ("v2", 3), ("v3", IMAGE)] {
+            self.push(0, APP, tag, image).await;
             self.wait(1).await;
         }
         self.group.settle().await.unwrap();

@@ -112,9 +112,10 @@ async fn every_way_to_delete_a_running_image_asks_or_refuses() {
 #[tokio::test]
 async fn users_see_their_own_images_and_no_machines() {
     let server = server();
-    let [alice, bob] = ["alice", "bob"].map(|name| {
-        server.client().with_basic(name, server.ok(&format!("user add {name}"))["password"].as_str().unwrap())
-    });
+    let add = |name| server.ok(&format!("user add {name}"))["password"].as_str().unwrap().to_owned();
+    let password = add("alice");
+    let alice = server.client().with_basic("alice", &password);
+    let bob = server.client().with_basic("bob", &add("bob"));
     let old = push_two(&alice, "alice/app").await;
     let groups =
         || vec![group("alice/app:old", &old.manifest.digest), group("pause:3", &Digest::sha256(b"pause"))];
@@ -136,7 +137,11 @@ async fn users_see_their_own_images_and_no_machines() {
     assert_eq!((&all[0]["places"][0]["machine"], &all[1]["repository"]), (&json!("edge-1"), &Value::Null));
     let own = alice.get("/api/v1/running").send().await.expect(200).json();
     assert_eq!((own["images"].as_array().unwrap().len(), &own["images"][0]["machine_count"]), (1, &json!(1)));
-    let page = alice.get("/images/alice/app:old").header("accept", "text/html").send().await.expect(200);
+    let browser = server.client();
+    let login =
+        browser.post("/login").body(format!("user=alice&password={password}")).send().await.expect(303);
+    let (session, _) = login.header("set-cookie").unwrap().split_once(';').unwrap();
+    let page = browser.get("/images/alice/app:old").header("cookie", session).send().await.expect(200);
     let page = String::from_utf8(page.body.to_vec()).unwrap();
     assert!(page.contains("runs on 1 machine"), "{page}");
     assert!(

@@ -384,7 +384,7 @@ async function own(password) {
   await follow("Rules");
   equal(await page.getByRole("link", { name: "Add a new webhook" }).count(), 0);
   // The administrator keeps ten.
-  await add("retention rule", { name: "few", keep_newest: "1" }, "only the 1 newest");
+  await add("retention rule", { name: "few", keep_newest: "1" }, "only those of the newest image");
   await follow("Add a new rule for immutable tags");
   await fill({ repositories: "**", tags: "build-*" });
   await press("Show the effect");
