@@ -29,7 +29,6 @@ mod misuse;
 mod ndn;
 mod objects;
 mod only;
-mod packing;
 mod pieces;
 mod pushes;
 mod report;
@@ -54,7 +53,7 @@ use table::Table;
 type Measure = fn(&Path, &Plan, &mut Table) -> Result<(), String>;
 
 /// The groups of rows. Their titles are also the headings of `docs/benchmarks/methods.md`.
-const GROUPS: [(&str, Measure); 26] = [
+const GROUPS: [(&str, Measure); 25] = [
     ("Pulls", rows::request_rows),
     ("Pushes", pushes::rows),
     ("Fast networks", fast::rows),
@@ -64,7 +63,6 @@ const GROUPS: [(&str, Measure); 26] = [
     ("Size and start", starts::rows),
     ("Console and REST API", console::rows),
     ("Garbage collection", collecting::rows),
-    ("Packed layers", packing::rows),
     ("Large registries", scale::rows),
     ("Swarm", swarm::rows),
     ("One layer for many hosts", pieces::rows),

@@ -19,7 +19,7 @@ const FAST_MBIT: u32 = 1_000;
 const HUGE_MBIT: u32 = 50;
 
 /// Compresses its input as docker and BuildKit do. It is also the Go program, with a server that makes it larger.
-pub(super) const GO_PROGRAM: &str = r#"package main
+const GO_PROGRAM: &str = r#"package main
 
 import ("compress/gzip"; "io"; "net/http"; _ "net/http/pprof"; "os")
 
@@ -57,14 +57,11 @@ const RELEASES: [(&str, &str); 3] = [
     ),
 ];
 
-/// The digest of `{}`.
-pub(super) const EMPTY: &str = "sha256:44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a";
-
 /// A file with its digest and size.
-pub(super) struct Layer {
-    pub(super) file: PathBuf,
-    pub(super) digest: String,
-    pub(super) bytes: u64,
+struct Layer {
+    file: PathBuf,
+    digest: String,
+    bytes: u64,
 }
 
 /// What a pull took.
@@ -174,26 +171,21 @@ fn pull(
 }
 
 impl Layer {
-    pub(super) fn of(file: PathBuf) -> Result<Self, String> {
+    fn of(file: PathBuf) -> Result<Self, String> {
         let bytes = std::fs::metadata(&file).map_err(|error| format!("{}: {error}", file.display()))?.len();
         Ok(Self { digest: digest_of(&file)?, file, bytes })
     }
 
-    /// The manifest of an image with this layer, and with the configuration [`EMPTY`].
-    pub(super) fn manifest(&self) -> serde_json::Value {
-        let Self { digest, bytes, .. } = self;
-        serde_json::json!({
+    /// Pushes it as the only layer of an image.
+    fn push(&self, host: usize, tag: &str) -> Result<(), String> {
+        const EMPTY: &str = "sha256:44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a";
+        let Self { file, digest, bytes } = self;
+        let manifest = serde_json::json!({
             "schemaVersion": 2,
             "mediaType": OCI_MANIFEST,
             "config": { "mediaType": "application/vnd.oci.empty.v1+json", "digest": EMPTY, "size": 2 },
             "layers": [{ "mediaType": "application/vnd.oci.image.layer.v1.tar+gzip", "digest": digest, "size": bytes }],
-        })
-    }
-
-    /// Pushes it as the only layer of an image.
-    fn push(&self, host: usize, tag: &str) -> Result<(), String> {
-        let Self { file, digest, .. } = self;
-        let manifest = self.manifest();
+        });
         let script = format!(
             "set -e; base=http://127.0.0.1:5000/v2/bench/app
              curl -sf -d '{{}}' \"$base/blobs/uploads/?digest={EMPTY}\"

@@ -60,15 +60,8 @@ pub(crate) fn dockless_with(root: &Path, data: &Path, further: &[&str]) -> Resul
 /// The peers that this machine has; a missing one is named, not hidden.
 pub(crate) fn peers(root: &Path, scratch: &Path) -> Result<Vec<Server>, String> {
     let tools = driver::tools(root);
-    Ok(vec![
-        distribution_3(root, scratch)?,
-        olareg(&tools.join("olareg"), scratch)?,
-        docker_registry(scratch)?,
-    ])
-}
-
-pub(crate) fn distribution_3(root: &Path, scratch: &Path) -> Result<Server, String> {
-    distribution("distribution 3.1.2", &driver::tools(root).join("registry"), scratch, "distribution")
+    let distribution = distribution("distribution 3.1.2", &tools.join("registry"), scratch, "distribution")?;
+    Ok(vec![distribution, olareg(&tools.join("olareg"), scratch)?, docker_registry(scratch)?])
 }
 
 /// Debian's registry, with its data in `scratch`.
