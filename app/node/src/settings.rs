@@ -136,7 +136,7 @@ impl Opened {
             state.check_start(&within, &*ledger)?;
             state.save_protection(&within);
             // Before the registry gets its upstreams. The first swap reports the problems.
-            let node = Node { runtime: &within, ledger: &*ledger, registry: None, has_other_members: false };
+            let node = Node { runtime: &within, ledger: &*ledger, registry: None, cluster: None };
             state.accepted.update(&node, &mut state.in_force);
             let rules_hash = state.in_force.file.settings.rules_hash(&*within.disk);
             Ok(Self { loader, state, rules_hash })
@@ -278,7 +278,7 @@ impl LiveSettings {
             runtime: &self.runtime,
             ledger: &*self.ledger,
             registry: Some(&self.registry),
-            has_other_members: self.cluster.has_other_members(),
+            cluster: Some(&self.cluster),
         };
         state.accepted.update(&node, &mut state.in_force)
     }

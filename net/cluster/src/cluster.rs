@@ -189,6 +189,8 @@ pub struct Cluster {
     guests: GuestQueue,
     /// Whether the data directory has [`REMOVED_FILE`].
     has_left: AtomicBool,
+    /// Whether this node has entered its cluster as [`Role::Founder`] since it started.
+    is_founder: AtomicBool,
     /// Held while the node joins, leaves or recovers a cluster.
     pub(crate) changing: tokio::sync::Mutex<()>,
 }
@@ -228,6 +230,7 @@ impl Cluster {
                 on_login_key: Arc::default(),
                 guests: Arc::default(),
                 has_left: AtomicBool::new(false),
+                is_founder: AtomicBool::new(false),
                 changing: tokio::sync::Mutex::default(),
             });
             let disk_runtime = runtime.clone();
@@ -521,6 +524,12 @@ impl Cluster {
         })
     }
 
+    /// Whether this node has founded its cluster since it started, and so has brought all repositories into it. It is
+    /// known before the ledger is replicated.
+    pub fn is_founder(&self) -> bool {
+        self.is_founder.load(Ordering::SeqCst)
+    }
+
     /// Whether this node was removed from a cluster, and has joined none since. The agents of that cluster (nodes that
     /// cache images for one machine) may still send requests to this node.
     pub fn was_removed(&self) -> bool {
@@ -635,6 +644,7 @@ impl Cluster {
         }
         match self.take_over(&alone, identity, role, listeners).await {
             Ok(member) => {
+                self.is_founder.store(role == Role::Founder, Ordering::SeqCst);
                 switch.join(RaftLedger(member.clone()));
                 self.share_volumes(&member).await;
                 Ok(())

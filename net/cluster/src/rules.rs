@@ -33,12 +33,6 @@ impl Cluster {
         }
     }
 
-    /// Whether this node is in a cluster that has further members.
-    #[must_use]
-    pub fn has_other_members(&self) -> bool {
-        self.member().is_some_and(|member| !member.others().is_empty())
-    }
-
     fn announce(&self, policy: Policy) {
         *self.policy.write() = policy.clone();
         if let Some(member) = self.member() {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use dockless_cluster::Cluster;
 use dockless_config::failure::Failure;
 use dockless_meta::{Ledger, LedgerError, NodeId, UnusedCause, View};
 use dockless_oci::manifest::ReferenceKind;
@@ -53,8 +54,8 @@ pub(super) struct Node<'a> {
     pub(super) ledger: &'a dyn Ledger,
     /// Tells what other members mirror. `None` while the node starts.
     pub(super) registry: Option<&'a InternalRegistry>,
-    /// Whether the node is in a cluster that has further members.
-    pub(super) has_other_members: bool,
+    /// `None` while the node starts.
+    pub(super) cluster: Option<&'a Cluster>,
 }
 
 fn encode(record: &Record) -> Result<Vec<u8>, FormatError> {
@@ -95,16 +96,19 @@ impl AcceptedUpstreams {
         let in_use = |name: &String| (name.clone(), None);
         let mut record = self.record.take().unwrap_or_else(|| configured.iter().map(in_use).collect());
         // The first member brings its own repositories into the cluster. One that joins finds others there, and cannot
-        // read them until it is admitted.
+        // read them until it is admitted. The ledger can be replaced meanwhile, so each question is asked once.
+        let is_replicated = node.ledger.is_replicated();
         let is_admitted = !matches!(node.ledger.view(), Err(LedgerError::Unavailable(_)));
         let is_joining = match self.was_replicated {
             None => self.saved.is_none() && !is_admitted,
-            Some(_) => self.has_new_ledger(node.ledger) && (node.has_other_members || !is_admitted),
+            Some(was_replicated) => {
+                is_replicated && !was_replicated && !node.cluster.is_some_and(Cluster::is_founder)
+            }
         };
         if is_joining {
             record.clear();
         }
-        self.was_replicated = Some(node.ledger.is_replicated() && (is_admitted || !is_joining));
+        self.was_replicated = Some(is_replicated && (is_admitted || !is_joining));
         for (name, removal) in &mut record {
             if removal.is_none()
                 && !configured.contains(name)
