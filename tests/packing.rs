@@ -88,6 +88,45 @@ async fn old_releases_are_packed_and_no_reader_notices() {
 }
 
 #[tokio::test]
+async fn exports_copies_and_mirrors_get_whole_layers_and_quotas_count_them() {
+    let mut machines = [Machine::new(Kind::Swarm).started()];
+    let images = push_and_pack(&mut machines).await;
+    let [node] = &machines;
+    let [site, copied] = [(); 2].map(|()| Machine::new(Kind::Swarm).started());
+    let directory = tempfile::tempdir().unwrap();
+    let archive = directory.path().join("images.tar");
+    node.run(&["export", "app:v0", "--to", archive.to_str().unwrap()]).expect(0);
+    site.run(&["import", archive.to_str().unwrap()]).expect(0);
+    site.pull("v0", &images[0]).await;
+    node.run(&["copy", "app:v1", &format!("http://{}/app:v1", copied.client().address())]).expect(0);
+    copied.pull("v1", &images[1]).await;
+    let upstream = format!("[[upstream]]\naddress = 'hub=http://{}'\n", node.client().address());
+    let mirror = Machine::new(Kind::Swarm).configured(&upstream).started();
+    pull(&mirror.client(), "hub/app", "v0", &images[0]).await;
+    assert!(images[..2].iter().all(|image| !file_of(node, image).exists()), "the layers were not packed");
+
+    let whole: usize = images.iter().map(|image| image.layers[0].bytes.len()).sum();
+    node.apply_settings(&format!("[[storage.quotas]]\nrepositories = 'app'\nbytes = {whole}\n"));
+    node.client().post("/v2/app/blobs/uploads/").send().await.expect(403);
+}
+
+#[tokio::test]
+async fn a_file_that_is_shared_with_another_program_stays_whole() {
+    let mut node = Machine::new(Kind::Swarm).started();
+    let images = [0, 1, 2].map(release);
+    for (number, image) in images.iter().enumerate() {
+        node.push(&format!("v{number}"), image).await;
+    }
+    node.stop();
+    std::fs::hard_link(file_of(&node, &images[1]), node.data().with_file_name("shared")).unwrap();
+    node.configure(SOON);
+    node.start();
+    // The newer layer has its turn first.
+    until("the oldest release is not packed", async || delta_of(&node, &images[0]).exists()).await;
+    assert!(file_of(&node, &images[1]).exists() && !delta_of(&node, &images[1]).exists());
+}
+
+#[tokio::test]
 async fn a_purged_base_leaves_the_disk_and_its_dependants_stay() {
     for kind in [Kind::Swarm, Kind::Cluster] {
         let mut members = group_of(kind, [""; 3]).await;

@@ -20,7 +20,7 @@ pub enum Form {
         size: u64,
         delta_bytes: u64,
         base: Digest,
-        /// Whether the base was deleted as a blob, and is kept only for its deltas.
+        /// Whether the base was deleted or is damaged, and is kept only for its deltas.
         is_base_deleted: bool,
     },
 }
@@ -85,7 +85,7 @@ pub trait Packing: Send + Sync {
     /// [`StoreError::DiskFull`], [`StoreError::Io`], [`StoreError::Damaged`].
     async fn unpack(&self, digest: &Digest, priority: Priority) -> Result<(), StoreError>;
 
-    /// Whether a blob was deleted, but its bytes are kept for deltas.
+    /// Whether a blob was deleted or is damaged, but its bytes are kept for deltas.
     async fn is_deleted_base(&self, digest: &Digest) -> Result<bool, StoreError>;
 
     /// Removes the bytes of a deleted base, by unpacking the layers that depend on it.

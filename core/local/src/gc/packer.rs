@@ -4,7 +4,7 @@
 //! of images that were pushed or pulled within `storage.pack_after`. It then tries to pack the other layers, the newest
 //! first. A layer for which no base is good enough becomes a base itself, and is not tried again.
 //!
-//! Layers whose base was deleted get another one or become whole, so that the deleted bytes leave the disk.
+//! Layers whose base was deleted or is damaged get another one or become whole, so that its bytes can leave the disk.
 
 mod choice;
 

@@ -9,6 +9,7 @@
 //! So a crash can only leave too much: a marker without its delta, or a delta beside the whole file, which readers
 //! prefer. [`PackedFiles::tidy`] removes these.
 
+use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use dockless_oci::Digest;
 use dockless_runtime::disk::{remove_file_counting, remove_tree, rename_durable};
 use dockless_runtime::{Disk, OpenMode};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::format::{Head, digest_of_hex};
 use super::layer::{Found, PackedLayer, Part, is_damage};
@@ -36,11 +37,13 @@ pub(super) struct PackedFiles {
     pub(super) whole: Arc<BlobFiles>,
     /// Held for writing while a delta, a marker or a base comes or goes. Taken after the lock of a digest.
     changes: RwLock<()>,
+    /// Whether the layers of damaged bases are intact, by their digests and the inodes of their deltas and bases.
+    verdicts: Mutex<HashMap<(Digest, [u64; 2]), bool>>,
 }
 
 impl PackedFiles {
     pub(super) fn new(whole: Arc<BlobFiles>) -> Self {
-        Self { whole, changes: RwLock::default() }
+        Self { whole, changes: RwLock::default(), verdicts: Mutex::default() }
     }
 
     fn disk(&self) -> &dyn Disk {
@@ -56,16 +59,34 @@ impl PackedFiles {
             return Ok(Opened::Whole(file));
         }
         // Look again, because the layer may have been unpacked just now.
-        let _unchanged = self.changes.read();
-        Ok(match self.whole.open(digest)? {
-            Some(file) => Opened::Whole(file),
-            None => Opened::Packed(PackedLayer::find(self.disk(), self.layout(), digest)?),
-        })
+        let unchanged = self.changes.read();
+        if let Some(file) = self.whole.open(digest)? {
+            return Ok(Opened::Whole(file));
+        }
+        let found = PackedLayer::find(self.disk(), self.layout(), digest)?;
+        drop(unchanged);
+        Ok(Opened::Packed(self.unless_lost(found)?))
+    }
+
+    /// A layer whose base is damaged exists only if it does not need the damaged bytes. It is rebuilt once to find out.
+    fn unless_lost(&self, found: Found) -> io::Result<Found> {
+        let Found::Layer(layer) = &found else { return Ok(found) };
+        if !layer.base.is_put_aside() {
+            return Ok(found);
+        }
+        let key = (layer.digest().clone(), [layer.delta.file.stat()?.inode, layer.base.file.stat()?.inode]);
+        let known = self.verdicts.lock().get(&key).copied();
+        let is_intact = match known {
+            Some(is_intact) => is_intact,
+            None => layer.is_intact(|_| {})?,
+        };
+        self.verdicts.lock().insert(key, is_intact);
+        Ok(if is_intact { found } else { Found::Nothing })
     }
 
     pub(super) fn form(&self, digest: &Digest) -> io::Result<Form> {
         let layout = self.layout();
-        let _unchanged = self.changes.read();
+        let unchanged = self.changes.read();
         if let Some(size) = self.size_of(&layout.blob(digest))? {
             return Ok(Form::Whole { size, is_base: self.exists(&layout.base(digest))? });
         }
@@ -74,15 +95,24 @@ impl PackedFiles {
         };
         let is_base_deleted = !self.exists(&layout.blob(&base))?;
         if is_base_deleted && !self.exists(&layout.deleted_base(&base))? {
-            return Ok(Form::Absent);
+            let found = PackedLayer::find(self.disk(), layout, digest)?;
+            drop(unchanged);
+            if !matches!(self.unless_lost(found)?, Found::Layer(_)) {
+                return Ok(Form::Absent);
+            }
         }
         Ok(Form::Packed { size, delta_bytes, base, is_base_deleted })
     }
 
-    /// Whether a blob was deleted, but its bytes are kept for deltas.
+    /// Whether a blob was deleted or put aside, but its bytes are kept for deltas.
     pub(super) fn is_deleted_base(&self, digest: &Digest) -> io::Result<bool> {
         let layout = self.layout();
-        Ok(self.exists(&layout.deleted_base(digest))? || self.exists(&layout.damaged_base(digest))?)
+        if self.exists(&layout.deleted_base(digest))? || self.exists(&layout.damaged_base(digest))? {
+            return Ok(true);
+        }
+        Ok(self.exists(&layout.quarantined(digest))?
+            && !self.exists(&layout.blob(digest))?
+            && !self.dependants(digest)?.is_empty())
     }
 
     pub(super) fn dependants(&self, base: &Digest) -> io::Result<Vec<Digest>> {
@@ -155,6 +185,8 @@ impl PackedFiles {
             freed += self.remove_base(digest)?;
         } else if self.exists(&layout.blob(digest))? {
             self.disk().rename(&layout.blob(digest), &layout.deleted_base(digest))?;
+        } else if self.exists(&layout.quarantined(digest))? {
+            rename_durable(self.disk(), &layout.quarantined(digest), &layout.damaged_base(digest))?;
         }
         Ok(freed + self.whole.remove(digest)?)
     }
@@ -163,7 +195,9 @@ impl PackedFiles {
     /// digest.
     pub(super) fn quarantine(&self, part: &Part) -> io::Result<()> {
         let _alone = self.changes.write();
-        if !self.is_in_place(part)? {
+        // The damage of a base may have spread since its layers were verified.
+        self.verdicts.lock().clear();
+        if part.is_put_aside() || !self.is_in_place(part)? {
             return Ok(());
         }
         if part.path == self.layout().blob(&part.digest) {

@@ -56,6 +56,20 @@ impl Part {
         Self::open(disk, digest, layout.deleted_base(digest), layout.damaged_base(digest))
     }
 
+    /// A base that was put aside. Most of its bytes are usually intact.
+    fn damaged_base(disk: &dyn Disk, layout: &Layout, digest: &Digest) -> io::Result<Option<Self>> {
+        for path in [layout.quarantined(digest), layout.damaged_base(digest)] {
+            if let Some(part) = Self::open(disk, digest, path.clone(), path)? {
+                return Ok(Some(part));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn is_put_aside(&self) -> bool {
+        self.path == self.quarantine
+    }
+
     /// The bytes of some ranges, in a row.
     pub(super) fn read(&self, ranges: &[Range<u64>]) -> io::Result<Vec<u8>> {
         let mut bytes = window_buffer();
@@ -83,7 +97,7 @@ impl Part {
 
 /// The result of looking for a packed layer.
 pub(super) enum Found {
-    /// Its delta or its base does not exist.
+    /// Its delta or its base does not exist, or it needs the damaged part of its base.
     Nothing,
     Damaged(Part),
     Layer(Arc<PackedLayer>),
@@ -97,17 +111,32 @@ pub(super) struct PackedLayer {
 }
 
 impl PackedLayer {
+    /// The layer may have a base that was put aside, and then need not be intact.
     pub(super) fn find(disk: &dyn Disk, layout: &Layout, digest: &Digest) -> io::Result<Found> {
         let Some(delta) = Part::delta(disk, layout, digest)? else { return Ok(Found::Nothing) };
         let (head, table) = match read_head_and_table(&delta) {
             Err(error) if is_damage(&error) => return Ok(Found::Damaged(delta)),
             read => read?,
         };
-        let base = match Part::whole(disk, layout, &head.base)? {
-            None => Part::deleted_base(disk, layout, &head.base)?,
-            base => base,
-        };
-        Ok(base.map_or(Found::Nothing, |base| Found::Layer(Arc::new(Self { delta, base, table }))))
+        for open in [Part::whole, Part::deleted_base, Part::damaged_base] {
+            if let Some(base) = open(disk, layout, &head.base)? {
+                return Ok(Found::Layer(Arc::new(Self { delta, base, table })));
+            }
+        }
+        Ok(Found::Nothing)
+    }
+
+    /// Whether all of it rebuilds to its digest. `progress` gets the bytes that are done.
+    pub(super) fn is_intact(self: &Arc<Self>, progress: impl Fn(u64)) -> io::Result<bool> {
+        let mut rebuild = Rebuild::new(self.clone());
+        loop {
+            match rebuild.advance() {
+                Ok(Some(bytes)) => progress(bytes.len() as u64),
+                Ok(None) => return Ok(true),
+                Err(error) if is_damage(&error) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     pub(super) fn digest(&self) -> &Digest {
@@ -191,7 +220,7 @@ impl Rebuild {
 /// The result of [`check_packed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PackedCheck {
-    /// The layer is not packed, or its base is missing.
+    /// The layer is not packed, or the bytes that it needs of its base are missing.
     Absent,
     Sound,
     /// The delta or the base is damaged.
@@ -217,13 +246,8 @@ pub fn check_packed(
         Found::Damaged(delta) => return Ok(damaged(delta)),
         Found::Layer(layer) => layer,
     };
-    let mut rebuild = Rebuild::new(layer.clone());
-    loop {
-        match rebuild.advance() {
-            Ok(Some(bytes)) => progress(bytes.len() as u64),
-            Ok(None) => return Ok(PackedCheck::Sound),
-            Err(error) if is_damage(&error) => return Ok(damaged(layer.damaged_part()?)),
-            Err(error) => return Err(error),
-        }
+    if layer.is_intact(progress)? {
+        return Ok(PackedCheck::Sound);
     }
+    Ok(if layer.base.is_put_aside() { PackedCheck::Absent } else { damaged(layer.damaged_part()?) })
 }

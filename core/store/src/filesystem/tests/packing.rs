@@ -228,7 +228,35 @@ fn every_damaged_byte_of_a_delta_is_noticed_and_a_push_repairs_it() {
 }
 
 #[test]
-fn the_layers_of_a_damaged_base_are_absent_until_it_is_repaired() {
+fn a_damaged_base_keeps_the_layers_that_do_not_need_its_damaged_bytes() {
+    let [base, needing] = releases::<2>(SMALL);
+    let bytes = base.bytes.slice(SMALL / 10..);
+    let layers = [base, needing, Layer { digest: Digest::sha256(&bytes), bytes }];
+    let [base, needing, spared] = &layers;
+    for deleted_at in [None, Some("before"), Some("after")] {
+        let node = Node::with(&layers, 2);
+        let mut path = layout().blob(&base.digest);
+        if deleted_at == Some("before") {
+            node.delete(base).unwrap();
+            path = layout().deleted_base(&base.digest);
+        }
+        node.simulation.disk().damage(&path, 1_000).unwrap();
+        assert!(node.simulation.block_on(node.store.scrub(&needing.digest, u64::MAX)).is_err());
+        if deleted_at == Some("after") {
+            node.delete(base).unwrap();
+        }
+        assert_eq!([base, needing].map(|layer| node.size(layer)), [None; 2]);
+        assert!(node.packing.tidy().unwrap(), "no round would unpack the layer");
+        assert!(node.size(spared).is_some() && node.serves(spared), "{deleted_at:?}");
+        let checked = check_packed(&*node.simulation.disk(), Path::new(ROOT), &spared.digest, |_| {});
+        assert_eq!(checked.unwrap(), PackedCheck::Sound);
+        node.simulation.block_on(node.packing.erase_base(&base.digest)).unwrap();
+        assert!(!node.is_packed(spared) && node.serves(spared), "{deleted_at:?}");
+    }
+}
+
+#[test]
+fn layers_that_need_the_damaged_bytes_are_absent_until_their_base_is_repaired() {
     let layers = releases::<3>(SMALL);
     let [base, first, second] = &layers;
     for is_deleted in [false, true] {
