@@ -7,6 +7,7 @@ mod tls;
 mod tunnel;
 
 use dockless_runtime::Runtime;
+use http::header::{ACCEPT_ENCODING, HeaderMap, HeaderValue};
 use hyper::body::Body;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
@@ -61,18 +62,21 @@ pub enum SetupError {
 /// credentials are meant for one address. The caller adds time limits.
 ///
 /// # Errors
-/// If a certificate or the address of a proxy is invalid.
+/// If a certificate or [`ClientOptions::proxy`] is invalid.
 pub fn client(options: ClientOptions<'_>) -> Result<ClientBuilder, SetupError> {
-    let proxy = match options.proxy {
-        Some(address) => {
-            Proxy::all(proxy::parse("proxy", address)?).map_err(|_| SetupError::Proxy("proxy"))?
-        }
-        None => {
-            let proxies = Proxies::from_environment()?;
-            Proxy::custom(move |url| proxies.select(url).cloned())
-        }
-    };
-    Ok(builder(also_trusting(options.ca, options.identity)?).proxy(proxy))
+    let builder = builder(also_trusting(options.ca, options.identity)?);
+    let Some(address) = options.proxy else { return Ok(Proxies::from_environment().apply(builder)) };
+    Ok(builder.proxy(Proxy::all(proxy::parse("proxy", address)?).map_err(|_| SetupError::Proxy("proxy"))?))
+}
+
+/// Why a request of a [`client`] without [`ClientOptions::proxy`] failed. Names the proxy if the connection used one.
+#[must_use]
+pub fn failure_cause(error: &reqwest::Error) -> String {
+    let proxies = Proxies::from_environment();
+    match error.url().map(|url| proxies.select(url)) {
+        Some(Ok(Some(proxy))) if error.is_connect() => proxy::blame(proxy, root_cause(error)),
+        _ => root_cause(error).to_string(),
+    }
 }
 
 /// Like [`client`], for a server on the local network: it uses no proxy, and with `ca` trusts only those certificates.
@@ -95,6 +99,8 @@ pub fn client_with(tls: TlsConfig) -> ClientBuilder {
 fn builder(tls: TlsConfig) -> ClientBuilder {
     reqwest::Client::builder()
         .user_agent(concat!("dockless/", env!("CARGO_PKG_VERSION")))
+        // Without the header, a server may choose any encoding (RFC 9110, section 12.5.3).
+        .default_headers(HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]))
         .redirect(Policy::none())
         .tls_backend_preconfigured(tls)
 }

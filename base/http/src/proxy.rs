@@ -4,49 +4,92 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use reqwest::Url;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::{ClientBuilder, Proxy, Url};
 
 use crate::SetupError;
 
+/// Ends the host that stands for a proxy that cannot be used. The scheme of the request precedes it.
+const UNUSABLE: &str = ".unusable-proxy.invalid";
+
+/// A proxy, or the variable whose value is none that can be used.
+type Choice = Result<Url, &'static str>;
+
 /// The proxies of the environment.
+#[derive(Clone)]
 pub(crate) struct Proxies {
-    http: Option<Url>,
-    https: Option<Url>,
+    http: Option<Choice>,
+    https: Option<Choice>,
     /// The entries of `NO_PROXY`, in lower case.
     exceptions: Vec<String>,
 }
 
 impl Proxies {
     #[expect(clippy::disallowed_methods, reason = "by convention these variables apply to the whole process")]
-    pub(crate) fn from_environment() -> Result<Self, SetupError> {
+    pub(crate) fn from_environment() -> Self {
         Self::read(|name| std::env::var(name).ok())
     }
 
-    fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, SetupError> {
+    fn read(variable: impl Fn(&str) -> Option<String>) -> Self {
         let value = |name: &str| {
             let spellings = [variable(name), variable(&name.to_ascii_lowercase())];
             spellings.into_iter().flatten().find(|value| !value.trim().is_empty())
         };
-        let proxy = |name| value(name).map(|address| parse(name, &address)).transpose();
+        let proxy = |name| value(name).map(|address| parse(name, &address).map_err(|_| name));
         // It often names a SOCKS proxy for other programs, which container engines ignore too.
-        let fallback = proxy("ALL_PROXY").unwrap_or_default();
+        let fallback = proxy("ALL_PROXY").filter(Result::is_ok);
         let exceptions = value("NO_PROXY").unwrap_or_default().to_ascii_lowercase();
         let exceptions = exceptions.split([',', ' ']).map(str::trim).filter(|entry| !entry.is_empty());
-        Ok(Self {
-            http: proxy("HTTP_PROXY")?.or_else(|| fallback.clone()),
-            https: proxy("HTTPS_PROXY")?.or(fallback),
+        Self {
+            http: proxy("HTTP_PROXY").or_else(|| fallback.clone()),
+            https: proxy("HTTPS_PROXY").or(fallback),
             exceptions: exceptions.map(str::to_owned).collect(),
-        })
+        }
     }
 
-    /// The proxy for a request; `None` for a direct connection.
-    pub(crate) fn select(&self, url: &Url) -> Option<&Url> {
-        let proxy = if url.scheme() == "https" { &self.https } else { &self.http }.as_ref()?;
-        let (host, port) = (bare(url.host_str()?), url.port_or_known_default()?);
+    /// The proxy for a request; `None` for a direct connection. Fails if the request needs one that cannot be used.
+    pub(crate) fn select(&self, url: &Url) -> Result<Option<&Url>, SetupError> {
+        let proxy = if url.scheme() == "https" { &self.https } else { &self.http };
+        let host = bare(url.host_str().unwrap_or_default());
+        let port = url.port_or_known_default().unwrap_or_default();
         let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        let is_direct = is_loopback || self.exceptions.iter().any(|entry| matches(entry, host, port));
-        (!is_direct).then_some(proxy)
+        if is_loopback || self.exceptions.iter().any(|entry| matches(entry, host, port)) {
+            return Ok(None);
+        }
+        proxy.as_ref().map(|proxy| proxy.as_ref().map_err(|name| SetupError::Proxy(name))).transpose()
     }
+
+    /// Lets a client use them. reqwest cannot fail while it chooses a proxy, so a request that needs an unusable one
+    /// gets a host that [`Resolver`] refuses.
+    pub(crate) fn apply(self, mut builder: ClientBuilder) -> ClientBuilder {
+        if [&self.http, &self.https].into_iter().flatten().any(Result::is_err) {
+            builder = builder.dns_resolver(Resolver);
+        }
+        builder.proxy(Proxy::custom(move |url| match self.select(url) {
+            Ok(proxy) => proxy.cloned(),
+            Err(_) => Url::parse(&format!("http://{}{UNUSABLE}", url.scheme())).ok(),
+        }))
+    }
+}
+
+/// The resolver of the system, except for the hosts that end in [`UNUSABLE`].
+struct Resolver;
+
+impl Resolve for Resolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move {
+            match name.as_str().strip_suffix(UNUSABLE) {
+                Some("http") => Err(SetupError::Proxy("HTTP_PROXY").into()),
+                Some(_) => Err(SetupError::Proxy("HTTPS_PROXY").into()),
+                None => Ok(Box::new(tokio::net::lookup_host((name.as_str().to_owned(), 0)).await?) as Addrs),
+            }
+        })
+    }
+}
+
+/// Adds to the cause of a failed connection that it went through a proxy. Leaves out the proxy's login.
+pub(crate) fn blame(proxy: &Url, cause: &dyn std::fmt::Display) -> String {
+    format!("{cause}, through the proxy {}", proxy.origin().ascii_serialization())
 }
 
 /// Parses the address of a proxy from the setting or variable `name`. The scheme is optional.
@@ -81,7 +124,7 @@ mod tests {
 
     fn select(variables: &[(&str, &str)], url: &str) -> Result<Option<String>, SetupError> {
         let variable = |name: &str| Some(variables.iter().find(|(key, _)| *key == name)?.1.to_owned());
-        Ok(Proxies::read(variable)?.select(&url.parse().unwrap()).map(ToString::to_string))
+        Ok(Proxies::read(variable).select(&url.parse().unwrap())?.map(ToString::to_string))
     }
 
     #[test]
@@ -118,10 +161,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unusable_proxy_is_an_error_instead_of_a_direct_connection() {
+    fn an_unusable_proxy_fails_only_the_requests_that_need_it() {
         for address in ["socks5://you:secret@proxy.test", "http://", "proxy.test:port"] {
             let selected = select(&[("HTTPS_PROXY", address)], "https://x.test");
             assert!(matches!(selected, Err(SetupError::Proxy("HTTPS_PROXY"))), "{address}");
+            for direct in ["http://x.test", "https://localhost:5000"] {
+                assert_eq!(select(&[("HTTPS_PROXY", address)], direct).unwrap(), None);
+            }
         }
     }
 }

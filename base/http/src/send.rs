@@ -11,7 +11,8 @@ use reqwest::{Body, ClientBuilder, IntoUrl, RequestBuilder, Response, ResponseBu
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use crate::{TlsConfig, handshake};
+use crate::proxy::{self, Proxies};
+use crate::{TlsConfig, handshake, root_cause};
 
 /// An HTTP client that also works in a simulation. It keeps the settings that reqwest does not give back.
 #[derive(Clone)]
@@ -20,6 +21,15 @@ pub struct Client {
     headers: Arc<HeaderMap>,
     connect_max: Duration,
     tls: Option<Arc<TlsConfig>>,
+    route: Route,
+}
+
+/// Which proxies the builder of a client has.
+#[derive(Clone)]
+enum Route {
+    Direct,
+    Environment(Arc<Proxies>),
+    Fixed(Arc<Url>),
 }
 
 /// Why a request got no response.
@@ -59,13 +69,37 @@ impl Client {
     /// If reqwest rejects the settings of `builder`.
     pub fn new(builder: ClientBuilder, connect_max: Duration, headers: HeaderMap) -> reqwest::Result<Self> {
         let library = builder.connect_timeout(connect_max).default_headers(headers.clone()).build()?;
-        Ok(Self { library, headers: Arc::new(headers), connect_max, tls: None })
+        Ok(Self { library, headers: Arc::new(headers), connect_max, tls: None, route: Route::Direct })
     }
 
     /// Names the TLS configuration that its builder has. Without it, a simulation has only plain HTTP.
     #[must_use]
     pub fn with_tls(self, tls: Option<&TlsConfig>) -> Self {
         Self { tls: tls.cloned().map(Arc::new), ..self }
+    }
+
+    /// Lets errors name the proxy, if the builder is from [`client`](crate::client) with this `proxy`.
+    #[must_use]
+    pub fn naming_proxy(self, proxy: Option<&str>) -> Self {
+        let route = match proxy.and_then(|address| proxy::parse("proxy", address).ok()) {
+            Some(fixed) => Route::Fixed(Arc::new(fixed)),
+            None => Route::Environment(Arc::new(Proxies::from_environment())),
+        };
+        Self { route, ..self }
+    }
+
+    fn failure(&self, error: reqwest::Error) -> SendError {
+        let proxy = match (&self.route, error.url()) {
+            (Route::Fixed(proxy), _) => Some(&**proxy),
+            (Route::Environment(proxies), Some(url)) => proxies.select(url).unwrap_or_default(),
+            _ => None,
+        };
+        match proxy {
+            Some(proxy) if error.is_connect() => {
+                SendError::Connect(proxy::blame(proxy, root_cause(&error)).into())
+            }
+            _ => error.into(),
+        }
     }
 
     /// Begins a request for [`Client::send`].
@@ -79,7 +113,7 @@ impl Client {
     /// If none does.
     pub async fn send(&self, request: RequestBuilder) -> Result<Response, SendError> {
         let Some(runtime) = ambient::current().map(|runtime| Runtime::clone(&runtime)) else {
-            return Ok(request.send().await?);
+            return request.send().await.map_err(|error| self.failure(error));
         };
         Box::pin(self.send_simulated(&runtime, request.build()?)).await
     }

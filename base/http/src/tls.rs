@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use crate::SetupError;
 
@@ -70,22 +72,36 @@ fn config(
     identity: Option<&Identity>,
 ) -> Result<ClientConfig, SetupError> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(given.iter().flatten().cloned().chain(known));
+    roots.add_parsable_certificates(given.iter().flatten().chain(&known).cloned());
     let provider: Arc<CryptoProvider> = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let signed = signed.build()?;
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
     let config = config?.dangerous();
-    let config = config.with_custom_certificate_verifier(Arc::new(Verifier { given, signed }));
+    let config = config.with_custom_certificate_verifier(Arc::new(Verifier { given, known, signed }));
     let Some(Identity { certificate, key }) = identity else { return Ok(config.with_no_client_auth()) };
     let key = PrivateKeyDer::from_pem_slice(key).map_err(SetupError::Key)?;
-    Ok(config.with_client_auth_cert(certificates(certificate)?, key)?)
+    let chain = CertificateDer::pem_slice_iter(certificate).collect::<Result<Vec<_>, _>>();
+    let chain = chain.map_err(SetupError::Certificate)?;
+    if chain.is_empty() {
+        return Err(SetupError::NoCertificate);
+    }
+    let identity = CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?);
+    // The server judges the certificate. rustls cannot parse all that servers accept, such as version 1 of X.509.
+    if let Err(mismatch @ Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) =
+        identity.keys_match()
+    {
+        return Err(mismatch.into());
+    }
+    Ok(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
 }
 
 #[derive(Debug)]
 struct Verifier {
     /// The certificates that are accepted without a signature; `None` for all.
     given: Option<Vec<CertificateDer<'static>>>,
+    /// The authorities of the machine.
+    known: Vec<CertificateDer<'static>>,
     signed: Arc<WebPkiServerVerifier>,
 }
 
@@ -101,7 +117,15 @@ impl ServerCertVerifier for Verifier {
         if self.given.as_ref().is_none_or(|given| given.contains(own)) {
             return Ok(ServerCertVerified::assertion());
         }
-        self.signed.verify_server_cert(own, between, name, ocsp, now)
+        match self.signed.verify_server_cert(own, between, name, ocsp, now) {
+            // `openssl req -x509` marks a certificate as an authority. webpki refuses that as the certificate of a
+            // server, after it has checked the dates.
+            Err(Error::InvalidCertificate(CertificateError::Other(_))) if self.known.contains(own) => {
+                verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            verdict => verdict,
+        }
     }
 
     fn verify_tls12_signature(

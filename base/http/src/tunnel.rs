@@ -21,9 +21,10 @@ use crate::root_cause;
 pub async fn connect(origin: &str) -> io::Result<TcpStream> {
     let url = Url::parse(origin).map_err(io::Error::other)?;
     let target: Uri = origin.parse().map_err(io::Error::other)?;
-    let proxies = Proxies::from_environment().map_err(io::Error::other)?;
+    let proxies = Proxies::from_environment();
     // The matcher turns the user and password in the address into a header.
-    let proxy = proxies.select(&url).map(|proxy| Matcher::builder().all(proxy.to_string()).build());
+    let proxy = proxies.select(&url).map_err(io::Error::other)?;
+    let proxy = proxy.map(|proxy| Matcher::builder().all(proxy.to_string()).build());
     let Some(proxy) = proxy.and_then(|proxy| proxy.intercept(&target)) else {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         return TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await;

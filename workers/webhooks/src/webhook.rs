@@ -83,7 +83,10 @@ impl Settings {
             if is_own_host && let Some(authorization) = self.authorization.as_ref() {
                 request = request.header(AUTHORIZATION, authorization.current(runtime).await);
             }
-            let answer = request.send().await.map_err(|error| SendError::Request(error.without_url()))?;
+            let answer = request.send().await.map_err(|error| SendError::Request {
+                cause: dockless_http::failure_cause(&error),
+                error: error.without_url(),
+            })?;
             let (status, from) = (answer.status(), answer.url());
             if !status.is_redirection() {
                 return if status.is_success() { Ok(()) } else { Err(SendError::Status(status)) };
@@ -143,8 +146,8 @@ pub(crate) enum SendError {
     Status(StatusCode),
     #[error("the receiver answers {0}, a redirect that events do not follow")]
     Redirect(StatusCode),
-    #[error(transparent)]
-    Request(reqwest::Error),
+    #[error("{error}")]
+    Request { error: reqwest::Error, cause: String },
 }
 
 impl SendError {
@@ -153,11 +156,7 @@ impl SendError {
         match self {
             Self::Status(status) => format!("the receiver answers {status}"),
             Self::Redirect(_) => self.to_string(),
-            Self::Request(error) => {
-                let causes =
-                    std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
-                causes.last().map(ToString::to_string).unwrap_or_default()
-            }
+            Self::Request { cause, .. } => cause.clone(),
         }
     }
 }

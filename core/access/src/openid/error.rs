@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use dockless_http::{SetupError, root_cause};
+use dockless_http::{SetupError, failure_cause};
 use dockless_runtime::TaskLost;
 
 /// Why a provider cannot be used, or why a login failed. The messages are shown to the user.
@@ -30,7 +30,7 @@ pub enum ProviderError {
         announced: String,
     },
     /// The request failed.
-    #[error("the provider does not answer: {}", root_cause(.0))]
+    #[error("the provider does not answer: {}", failure_cause(.0))]
     Unreachable(#[source] reqwest::Error),
     /// The provider refused the request. The text is its error code, or the HTTP status if it sent no code.
     #[error("the provider refuses: {0}")]
