@@ -1,7 +1,7 @@
-//! Registers an account with an external account binding (RFC 8555, section 7.3.4).
+//! Registers an account with a contact or an external account binding (RFC 8555, section 7.3.4).
 //!
-//! `instant_acme` binds only a key that it generates itself. All members must bind the one key that they share, because
-//! some authorities accept a binding only once.
+//! `instant_acme` does so only for a key that it generates itself. All members must bind the one key that they share,
+//! because some authorities accept a binding only once.
 
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::order::{Client, OrderError};
+use super::order::{Client, OrderError, is_of_type};
 
 /// An authority may refuse any nonce, and expects another attempt then.
 const ATTEMPTS_MAX: usize = 3;
@@ -42,40 +42,49 @@ impl ExternalAccount {
         let key = URL_SAFE_NO_PAD.decode(key).ok().filter(|key| !key.is_empty())?;
         Some(Self { id: id.to_owned(), key: hmac::Key::new(hmac::HMAC_SHA256, &key) })
     }
+}
 
-    /// Registers the account key `pkcs8`.
-    pub(super) async fn register(
-        &self,
-        client: &Client,
-        directory: &str,
-        pkcs8: &[u8],
-    ) -> Result<(), OrderError> {
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8)
-            .map_err(|_| OrderError::AccountKey)?;
-        let (x, y) = key.public_key().as_ref()[1..].split_at(32);
-        let public_key = json!({ "crv": "P-256", "kty": "EC", "x": encode(x), "y": encode(y) });
-        let Directory { new_nonce, new_account } =
-            parse(&send(client, Method::GET, directory, None).await?.1)?;
-        let protected = json!({ "alg": "HS256", "kid": self.id, "url": new_account });
-        let binding = signed(&protected, &public_key, |text| Ok(encode(hmac::sign(&self.key, text))))?;
-        let payload = json!({ "termsOfServiceAgreed": true, "externalAccountBinding": binding });
-        let mut attempt = 0;
-        loop {
-            attempt += 1;
-            let (head, _) = send(client, Method::HEAD, &new_nonce, None).await?;
-            let nonce = head.headers.get("replay-nonce").and_then(|nonce| nonce.to_str().ok());
-            let protected = json!({ "alg": "ES256", "jwk": public_key, "nonce": nonce, "url": new_account });
-            let request = signed(&protected, &payload, |text| {
-                key.sign(&SystemRandom::new(), text).map(encode).map_err(|_| OrderError::AccountKey)
-            })?;
-            let (head, body) = send(client, Method::POST, &new_account, Some(request)).await?;
-            if head.status.is_success() {
-                return Ok(());
-            }
-            let problem: Problem = parse(&body)?;
-            if attempt == ATTEMPTS_MAX || !super::order::is_of_type(&problem, "badNonce") {
-                return Err(Error::Api(problem).into());
-            }
+/// Registers the account key `pkcs8`.
+pub(super) async fn register(
+    client: &Client,
+    directory: &str,
+    pkcs8: &[u8],
+    external: Option<&ExternalAccount>,
+    mut contact: Option<&str>,
+) -> Result<(), OrderError> {
+    let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8)
+        .map_err(|_| OrderError::AccountKey)?;
+    let (x, y) = key.public_key().as_ref()[1..].split_at(32);
+    let public_key = json!({ "crv": "P-256", "kty": "EC", "x": encode(x), "y": encode(y) });
+    let Directory { new_nonce, new_account } = parse(&send(client, Method::GET, directory, None).await?.1)?;
+    let mut payload = json!({ "termsOfServiceAgreed": true });
+    if let Some(ExternalAccount { id, key }) = external {
+        let protected = json!({ "alg": "HS256", "kid": id, "url": new_account });
+        payload["externalAccountBinding"] =
+            signed(&protected, &public_key, |text| Ok(encode(hmac::sign(key, text))))?;
+    }
+    let mut attempt = 0;
+    loop {
+        attempt += 1;
+        payload["contact"] = Value::from_iter(contact.map(|address| format!("mailto:{address}")));
+        let (head, _) = send(client, Method::HEAD, &new_nonce, None).await?;
+        let nonce = head.headers.get("replay-nonce").and_then(|nonce| nonce.to_str().ok());
+        let protected = json!({ "alg": "ES256", "jwk": public_key, "nonce": nonce, "url": new_account });
+        let request = signed(&protected, &payload, |text| {
+            key.sign(&SystemRandom::new(), text).map(encode).map_err(|_| OrderError::AccountKey)
+        })?;
+        let (head, body) = send(client, Method::POST, &new_account, Some(request)).await?;
+        if head.status.is_success() {
+            return Ok(());
+        }
+        let problem: Problem = parse(&body)?;
+        // A certificate matters more than the address.
+        let refuses_contact =
+            ["invalidContact", "unsupportedContact"].iter().any(|kind| is_of_type(&problem, kind));
+        if refuses_contact && contact.is_some() {
+            contact = None;
+        } else if attempt >= ATTEMPTS_MAX || !is_of_type(&problem, "badNonce") {
+            return Err(Error::Api(problem).into());
         }
     }
 }

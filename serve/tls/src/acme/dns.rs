@@ -9,12 +9,18 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dockless_runtime::{Runtime, timeout};
+use hickory_resolver::TokioResolver;
+use hickory_resolver::proto::rr::{RData, RecordType};
 
 /// The time limit of the program, which may wait until all name servers have the record.
 pub(super) const PROGRAM_MAX: Duration = Duration::from_secs(180);
 
 /// The wait after the program, for those that end as soon as the provider has accepted the record.
 pub(super) const PROPAGATION: Duration = Duration::from_secs(20);
+
+/// The limits for following the CNAMEs of a record.
+const LOOKUP_MAX: Duration = Duration::from_secs(10);
+const ALIASES_MAX: usize = 20;
 
 const EXIT_CHECKED_EVERY: Duration = Duration::from_millis(50);
 
@@ -39,8 +45,11 @@ pub(super) struct DnsRecord {
 }
 
 impl DnsRecord {
-    pub(super) fn new(program: PathBuf, domain: &str, digest: &[u8; 32]) -> Self {
-        Self { program, name: format!("_acme-challenge.{domain}."), text: URL_SAFE_NO_PAD.encode(digest) }
+    /// As for lego, the record is at the end of the CNAMEs that delegate it to another zone.
+    pub(super) async fn find(runtime: &Runtime, program: PathBuf, domain: &str, digest: &[u8; 32]) -> Self {
+        let mut name = format!("_acme-challenge.{domain}.");
+        let _keeps_last_name = timeout(&*runtime.clock, LOOKUP_MAX, follow_aliases(&mut name)).await;
+        Self { program, name, text: URL_SAFE_NO_PAD.encode(digest) }
     }
 
     pub(super) async fn present(&self, runtime: &Runtime) -> Result<(), ProgramError> {
@@ -81,6 +90,19 @@ impl DnsRecord {
         };
         timeout(&*runtime.clock, PROGRAM_MAX, wait).await.unwrap_or(Err(ProgramError::Timeout))
     }
+}
+
+/// Replaces a name by its CNAME, for as long as the machine's name servers know one.
+async fn follow_aliases(name: &mut String) -> Option<()> {
+    let resolver = TokioResolver::builder_tokio().ok()?.build().ok()?;
+    for _ in 0..ALIASES_MAX {
+        let found = resolver.lookup(name.as_str(), RecordType::CNAME).await.ok()?;
+        *name = found.answers().iter().find_map(|record| match &record.data {
+            RData::CNAME(target) => Some(target.0.to_ascii()),
+            _ => None,
+        })?;
+    }
+    Some(())
 }
 
 struct KilledOnDrop(Child);

@@ -265,10 +265,9 @@ impl Domain {
         if let Some(digest) = order.challenge(kind.clone()).await? {
             match &self.dns_program {
                 Some(program) => {
-                    record
-                        .insert(DnsRecord::new(program.clone(), &self.name, &digest))
-                        .present(&self.runtime)
-                        .await?;
+                    let found =
+                        Box::pin(DnsRecord::find(&self.runtime, program.clone(), &self.name, &digest));
+                    record.insert(found.await).present(&self.runtime).await?;
                 }
                 None => {
                     self.publish(claim, digest).await?;

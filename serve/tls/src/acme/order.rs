@@ -19,7 +19,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
-use super::binding::ExternalAccount;
+use super::binding::{ExternalAccount, register};
 use super::dns::ProgramError;
 
 /// The time limit of an order. Authorities usually need some seconds.
@@ -144,7 +144,12 @@ impl Client {
         let (parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let request = self.http.request(parts.method, parts.uri.to_string()).headers(parts.headers);
-        let mut response = request.body(body).timeout(REQUEST_MAX).send().await?;
+        let mut response = request
+            .body(body)
+            .timeout(REQUEST_MAX)
+            .send()
+            .await
+            .map_err(|error| dockless_http::failure_cause(&error))?;
         if [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status())
             && let Some(value) = response.headers().get(header::RETRY_AFTER)
         {
@@ -198,11 +203,11 @@ impl PendingOrder {
             Ok::<_, OrderError>((key, der.clone_key().into()))
         };
         let builder = || Account::builder_with_http(Box::new(client.clone()));
-        let (account, _) = match external_account {
-            None => builder().create_from_key(key()?, directory.to_owned()).await?,
-            Some(external) => match builder().from_key(key()?, directory.to_owned()).await {
+        let (account, _) = match (external_account, contact) {
+            (None, None) => builder().create_from_key(key()?, directory.to_owned()).await?,
+            _ => match builder().from_key(key()?, directory.to_owned()).await {
                 Err(Error::Api(problem)) if is_of_type(&problem, "accountDoesNotExist") => {
-                    external.register(&client, directory, der.secret_pkcs8_der()).await?;
+                    register(&client, directory, der.secret_pkcs8_der(), external_account, contact).await?;
                     builder().from_key(key()?, directory.to_owned()).await?
                 }
                 known => known?,
