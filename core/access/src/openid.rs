@@ -42,7 +42,13 @@ pub struct ProvenUser {
     pub proof: NameProof,
     /// The user's groups at the provider.
     pub groups: BTreeSet<String>,
+    /// Whether the provider has more groups than it puts into a token. `groups` is then empty.
+    pub are_groups_left_out: bool,
 }
+
+/// Explains [`ProvenUser::are_groups_left_out`].
+pub(crate) const GROUPS_LEFT_OUT: &str = "the provider has left the groups out, because the user has too many. Its \
+     administrator can limit the claim to the groups that are assigned to this application";
 
 /// How far a provider vouches for the name of a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

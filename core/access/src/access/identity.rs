@@ -80,6 +80,10 @@ impl Access {
         let is_admitted =
             self.rules.load().settings.groups.admit(&user.groups, crate::rows::groups::Case::Exact);
         let excluded = || {
+            if user.are_groups_left_out {
+                let why = crate::openid::GROUPS_LEFT_OUT;
+                return AccountError::Denied(format!("`openid.allowed_groups` cannot be checked: {why}"));
+            }
             let groups = Vec::from_iter(user.groups.iter().map(String::as_str)).join(", ");
             let groups = if groups.is_empty() {
                 "none; check `openid.groups_claim` and `openid.scopes`"

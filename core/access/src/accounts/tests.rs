@@ -365,6 +365,7 @@ fn a_user_of_a_provider_gets_an_account_of_the_same_name() {
         name: name.into(),
         proof: NameProof::Verified,
         groups: Default::default(),
+        are_groups_left_out: false,
     };
     let fixture = Fixture::new();
     let log_in = |fixture: &Fixture, subject: &str, name: &str| {

@@ -108,6 +108,8 @@ pub(crate) struct Person {
     pub(crate) memberships: Memberships,
     /// When the password last changed, if the directory shows that.
     pub(crate) password_time: Option<String>,
+    /// All ids of the entry. A directory may add one that takes precedence over that of an account.
+    ids: Vec<String>,
     /// The subject in its DN form.
     by_name: String,
     /// The marks that distinguish this entry from a later entry of the same name, the most durable first.
@@ -127,13 +129,14 @@ pub(crate) enum Continuity {
 impl Person {
     pub(super) fn new(entry: &SearchEntry, name: String, memberships: Memberships) -> Self {
         let groups = memberships.names.clone();
-        let subject = subject(entry);
+        let ids = ids(entry);
         let by_name = format!("{DN}={}", entry.dn);
+        let subject = ids.first().unwrap_or(&by_name).clone();
         let created = text(entry, CREATED);
         let password_time = password_time(entry);
-        let id = Some(subject.clone()).filter(|subject| *subject != by_name);
         let of_password = password_time.as_ref().map(|time| format!("{PASSWORD_MARK}{time}"));
-        let marks = [id, created.map(|time| format!("{CREATED}={time}")), of_password].into_iter().flatten();
+        let marks =
+            ids.iter().cloned().chain(created.map(|time| format!("{CREATED}={time}"))).chain(of_password);
         let created_ms = created.and_then(unix_ms).and_then(|time_ms| time_ms.try_into().ok());
         Self {
             marks: marks.collect(),
@@ -142,14 +145,15 @@ impl Person {
             groups,
             memberships,
             password_time,
+            ids,
             by_name,
             created_ms,
         }
     }
 
-    /// Whether `subject` is the id or the DN of the entry.
+    /// Whether `subject` is an id or the DN of the entry.
     pub(crate) fn has_subject(&self, subject: &str) -> bool {
-        subject == self.subject || subject == self.by_name
+        self.ids.iter().any(|id| id == subject) || subject == self.by_name
     }
 
     /// The mark that an account with `subject` must store. `None` if the subject is an id, or if the entry has no mark.
@@ -259,16 +263,16 @@ fn text<'a>(entry: &'a SearchEntry, attribute: &str) -> Option<&'a str> {
     texts(entry, attribute).first().map(String::as_str)
 }
 
-fn subject(entry: &SearchEntry) -> String {
+/// The ids of an entry as subjects, in the order of [`IDS`].
+fn ids(entry: &SearchEntry) -> Vec<String> {
     // Look among the text values too: `ldap3` puts a binary value there if it happens to be UTF-8.
     let binary = entry.bin_attrs.iter().find(|(name, _)| name.eq_ignore_ascii_case(GUID));
     let guid = binary.and_then(|(_, values)| values.first()).map(Vec::as_slice);
-    if let Some(guid) = guid.or(text(entry, GUID).map(str::as_bytes)) {
-        return format!("{GUID}={}", hex::encode(guid));
-    }
-    let id = IDS.into_iter().find_map(|attribute| Some((attribute, text(entry, attribute)?)));
-    let (attribute, value) = id.unwrap_or((DN, &entry.dn));
-    format!("{attribute}={value}")
+    let guid =
+        guid.or(text(entry, GUID).map(str::as_bytes)).map(|guid| format!("{GUID}={}", hex::encode(guid)));
+    let others =
+        IDS[1..].iter().filter_map(|attribute| Some(format!("{attribute}={}", text(entry, attribute)?)));
+    guid.into_iter().chain(others).collect()
 }
 
 fn password_time(entry: &SearchEntry) -> Option<String> {
@@ -326,8 +330,17 @@ mod tests {
             (entry(&[("ipaUniqueID", "3")]), "ipaUniqueID=3", id("ipaUniqueID", b"3")),
             (entry(&[]), "dn=uid=a,dc=b", Address::Dn("uid=a,dc=b")),
         ] {
-            assert_eq!((subject(&entry).as_str(), Address::of(expected)), (expected, Some(address)));
+            let subject = Person::new(&entry, "a".to_owned(), Memberships::default()).subject;
+            assert_eq!((subject.as_str(), Address::of(expected)), (expected, Some(address)));
         }
+    }
+
+    #[test]
+    fn an_entry_that_gets_a_second_id_keeps_its_account() {
+        let entry = entry(&[("nsUniqueId", "1"), ("entryUUID", "2")]);
+        let person = Person::new(&entry, "a".to_owned(), Memberships::default());
+        assert!(person.has_subject("nsUniqueId=1") && !person.has_subject("nsUniqueId=2"));
+        assert_eq!(person.continuity("dn=uid=a,dc=b", Some("nsUniqueId=1"), 0, None), Continuity::Same);
     }
 
     #[test]

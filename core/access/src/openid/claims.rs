@@ -83,6 +83,13 @@ impl Claims {
         jwt::values(&self.others, path)
     }
 
+    /// Whether the claim is missing, and the provider names another source for it (OpenID Connect Core, section 5.6.2).
+    /// Entra ID does so with the groups of a user who has more than 200.
+    pub(crate) fn is_left_out(&self, name: &str) -> bool {
+        self.list(name).is_none()
+            && self.others.get("_claim_names").is_some_and(|names| names.get(name).is_some())
+    }
+
     /// Whether the provider has verified `email`; `None` if it does not say. Some providers send the value as text.
     pub(crate) fn email_verified(&self) -> Option<bool> {
         self.others.get("email_verified").map(|value| *value == true || *value == "true")

@@ -309,7 +309,12 @@ impl IdentityProvider for OpenIdProvider {
             }
         }
         let (name, proof) = name_of(&claims, name_claim, domains);
+        let are_groups_left_out = claims.is_left_out(groups_claim);
+        if are_groups_left_out {
+            tracing::warn!(user = name, "the login has no groups: {}", super::GROUPS_LEFT_OUT);
+        }
         Ok(ProvenUser {
+            are_groups_left_out,
             groups: claims.list(groups_claim).into_iter().flatten().collect(),
             identity: Identity { issuer: endpoints.issuer.clone(), subject: claims.sub, entry: None },
             name,

@@ -38,6 +38,7 @@ impl Fixture {
             name: name.into(),
             proof,
             groups: Default::default(),
+            are_groups_left_out: false,
         }))
     }
 
