@@ -66,6 +66,10 @@ pub(super) async fn bind(
         Failure::failed(format!("cannot listen on a socket of the service manager: {error}"))
     })?;
     addresses.retain(|address| !bound.iter().any(|bound| bound.is(address)));
+    let passed_ports = Vec::from_iter(bound.iter().filter_map(|bound| match bound {
+        Bound::Tcp(_, address) => Some(address.port()),
+        Bound::Unix(..) | Bound::PassedUnix(..) => None,
+    }));
     let by_default = addresses.is_empty() && bound.is_empty();
     if by_default {
         addresses.extend(Address::public().into_iter().filter(|_| is_public));
@@ -82,6 +86,12 @@ pub(super) async fn bind(
                 Ok(listener) => bound.push(listener),
                 Err(error) if is_optional(address) && has_no_such_address(&error) => {
                     tracing::info!(%address, "this machine has no such IPv6 address; listening on IPv4 alone");
+                }
+                Err(error)
+                    if error.kind() == ErrorKind::AddrInUse && passed_ports.contains(&address.port()) =>
+                {
+                    return Err(Failure::usage(format!("cannot listen on {address}: systemd holds this port for the node"))
+                        .hint("move the address from `listen` to `ListenStream=` in `systemctl edit dockless.socket`"));
                 }
                 Err(error) => return Err(refused(runtime, *address, &error)),
             },

@@ -1,11 +1,15 @@
+{{/* A Service begins with a letter and has no dots. A StatefulSet with more than 52 characters gets no pods. */}}
 {{- define "dockless.name" -}}
-{{- if contains "dockless" .Release.Name }}{{ .Release.Name }}{{ else }}{{ .Release.Name }}-dockless{{ end -}}
+{{- $name := ternary .Release.Name (print .Release.Name "-dockless") (contains "dockless" .Release.Name) }}
+{{- if regexMatch "^[a-z][-a-z0-9]{0,51}$" $name }}{{ $name }}
+{{- else }}dockless-{{ replace "." "-" .Release.Name | trunc 34 | trimAll "-" }}-{{ sha256sum .Release.Name | trunc 8 }}
+{{- end }}
 {{- end }}
 
 {{/* The labels that select the pods of a part. Takes the root and the suffix of the part; the servers have none. */}}
 {{- define "dockless.selector" -}}
 app.kubernetes.io/name: dockless{{ index . 1 }}
-app.kubernetes.io/instance: {{ (index . 0).Release.Name }}
+app.kubernetes.io/instance: {{ (index . 0).Release.Name | quote }}
 {{- end }}
 
 {{/* The metadata of a resource. Takes the root, the suffix of its name, the suffix of its part, and annotations. */}}

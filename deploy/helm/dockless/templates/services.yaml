@@ -1,8 +1,13 @@
 {{- if .Values.servers.enabled }}
+{{- $annotations := deepCopy (.Values.service.annotations | default dict) }}
+{{- $isBehindIngress := and .Values.ingress.enabled .Values.tls.secretName }}
+{{- if $isBehindIngress }}
+{{- $annotations = merge $annotations (dict "traefik.ingress.kubernetes.io/service.serversscheme" "https") }}
+{{- end }}
 # What clients use. Each request may reach another node.
 apiVersion: v1
 kind: Service
-metadata: {{- include "dockless.metadata" (list . "" "" .Values.service.annotations) | nindent 2 }}
+metadata: {{- include "dockless.metadata" (list . "" "" $annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
   {{- /* Some load balancers refuse a Service with both families. */}}
@@ -11,7 +16,7 @@ spec:
   {{- end }}
   selector: {{- include "dockless.selector" (list . "") | nindent 4 }}
   ports:
-    - { name: registry, port: {{ .Values.service.port }}, targetPort: registry }
+    - { name: registry, port: {{ .Values.service.port }}, targetPort: registry{{ if $isBehindIngress }}, appProtocol: https{{ end }} }
 ---
 # The names under which the nodes reach each other, also while they start.
 apiVersion: v1

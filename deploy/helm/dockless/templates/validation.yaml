@@ -2,6 +2,9 @@
 {{- if and .Values.token.value (not .Values.token.existingSecret) (not (regexMatch "^[0-9a-fA-F]{64}$" .Values.token.value)) }}
 {{- fail "token.value: 64 hexadecimal digits are needed, as `openssl rand -hex 32` prints them; or leave it empty" }}
 {{- end }}
+{{- if kindIs "float64" .Values.image.tag }}
+{{- fail "image.tag: put it in quotes, because YAML reads 1.10 as the number 1.1" }}
+{{- end }}
 {{- if and .Values.accounts.anonymous (not .Values.accounts.enabled) }}
 {{- fail "accounts.anonymous needs accounts.enabled: without accounts, everybody may do everything" }}
 {{- end }}
