@@ -83,6 +83,37 @@ async fn an_agent_asks_only_the_hosts_that_containerd_had() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_passes_by_no_mirror_that_only_containerd_can_use() {
+    let (hub, hub_ca) = with_tls(&[]);
+    let (mirror, mirror_ca) = with_tls(&[("DOCKLESS_ACCESS_ACCOUNTS", "true")]);
+    let [hub_host, mirror_host] =
+        [&hub, &mirror].map(|node| format!("localhost:{}", node.client().address().port()));
+    let image = ImageBuilder::new(1).build();
+    hub.client().push_image("app", Some("1"), &image).await;
+    let [tag, ..] = paths("app", &image);
+    for (hosts, status) in [
+        (String::new(), 200),
+        (format!("[host.'https://{mirror_host}']\nca = 'all.crt'"), 401),
+        (
+            format!("[host.'https://{hub_host}']\nca = 'all.crt'\nrewrite = {{ '^app' = 'approved/app' }}"),
+            404,
+        ),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("certs.d").join(&hub_host);
+        create_dir_durable(&RealDisk, &directory).unwrap();
+        for (name, text) in [
+            ("all.crt", format!("{hub_ca}\n{mirror_ca}")),
+            ("hosts.toml", format!("ca = 'all.crt'\n{hosts}")),
+        ] {
+            write_file_durable(&RealDisk, &directory.join(name), text.as_bytes(), false).unwrap();
+        }
+        let agent = agent_of_kubernetes(root.path());
+        agent.client().get(&format!("{tag}?ns={hub_host}")).send().await.expect(status);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_probe_fails_at_agents_that_do_not_reach_the_others() {
     let (registry, _) = with_tls(&[]);
     let upstream = format!("[{{ address = '{}' }}]", url(&registry));

@@ -1,5 +1,6 @@
 //! Translates the configuration of CNCF distribution (`registry:2`, `registry:3`) into keys of Dockless.
 
+mod aws_credentials;
 mod sections;
 mod table;
 #[cfg(test)]

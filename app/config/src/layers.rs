@@ -36,7 +36,7 @@ impl Layers<'_> {
             None => self.distribution.map(Path::to_owned),
         };
         let values = Values::read(disk, file.as_deref(), self.environment)?;
-        let mut translation = Translation::of(&values, &own, self.environment)?;
+        let mut translation = Translation::of(disk, &values, &own, self.environment)?;
         let root = translation.root();
         let data = match &container {
             Some(container) => Some(container.data(&root)),

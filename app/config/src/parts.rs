@@ -159,13 +159,18 @@ impl Settings {
             protocols: self.protocols.into(),
             open_to: self.open_to(),
             // A container cannot tell its own machine from others.
-            plain_without_logins: self.is_in_image,
+            plain_without_logins: self.is_plain_without_logins(),
             barred: self.distribution.barred(),
             prefix: self.distribution.prefix.clone(),
             basic_realm: self.distribution.basic_realm.clone(),
             title_case_headers: self.replaces_distribution(),
             debug_metrics_path: self.distribution.debug_metrics_path.clone(),
         }
+    }
+
+    /// Whether all ports answer plain HTTP while the node has no logins, as those of distribution do.
+    pub fn is_plain_without_logins(&self) -> bool {
+        self.is_in_image || self.distribution.is_replaced
     }
 
     /// Whom the node serves while it has no logins.

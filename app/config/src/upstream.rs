@@ -24,7 +24,8 @@ pub struct Upstream {
     /// The address of the registry: `docker.io`, `registry.lan:5000`, or `http://127.0.0.1:5001` for one without
     /// TLS. Its images are pulled from this node with that host as a prefix, and `_` instead of a colon:
     /// `docker.io/library/alpine`. To use another prefix, write it before the address:
-    /// `docker.io=https://proxy.lan/hub`. On an agent, `*` stands for all other registries.
+    /// `docker.io=https://proxy.lan/hub`. A path is the prefix of the repositories there; if it has `/v2`, the API is at
+    /// that place, as in `https://nexus.lan/repository/images/v2`. On an agent, `*` stands for all other registries.
     #[schemars(with = "String")]
     pub address: Address,
     /// How long a cached tag is served without revalidating it at the registry. By default each pull revalidates it.
@@ -46,7 +47,7 @@ pub struct Upstream {
     #[serde(default)]
     pub share_private: bool,
     /// The host of the registry's token server, which receives the password, if it differs from the registry's
-    /// host. Not needed for docker.io.
+    /// host; `*.example.org` stands for a domain and its hosts. Not needed for docker.io.
     pub token_server: Option<String>,
     /// A PEM file with the registry's certificate, or with that of the authority that signed it. The system's root
     /// certificates are trusted as well.

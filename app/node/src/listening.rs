@@ -115,7 +115,7 @@ impl Listening {
             );
         }
         if !login {
-            if settings.is_in_image && !settings.http.plain_http {
+            if settings.is_plain_without_logins() && !settings.http.plain_http {
                 tracing::info!("the node answers plain HTTP too, as long as it has no logins");
             }
             if settings.open_to() != OpenTo::Machine {

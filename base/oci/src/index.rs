@@ -22,6 +22,16 @@ pub struct Index {
     pub manifests: Vec<IndexEntry>,
 }
 
+/// The entries of a list of referrers. Registries without such lists may return anything, which counts as empty.
+#[must_use]
+pub fn listed_referrers(index: &[u8]) -> Vec<Descriptor> {
+    #[derive(Deserialize)]
+    struct List {
+        manifests: Vec<Descriptor>,
+    }
+    serde_json::from_slice::<List>(index).map(|list| list.manifests).unwrap_or_default()
+}
+
 /// A manifest in an index.
 #[derive(Clone, Debug, Deserialize)]
 pub struct IndexEntry {

@@ -11,7 +11,9 @@ use dockless_fetch::{
 use dockless_meta::{BinContent, BinScope, Ledger, LedgerError};
 use dockless_oci::distribution::blob_path;
 use dockless_oci::distribution::tag_link;
-use dockless_oci::{Digest, Reference, RepositoryName, Tag};
+use dockless_oci::index::listed_referrers;
+use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
+use dockless_registry::signature_tags;
 use dockless_runtime::{Clock, async_trait};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, watch};
@@ -210,6 +212,25 @@ impl Source for OldRegistry {
             let (storage, name) = file.clone();
             Box::pin(async move { storage.files.stream(&name, offset).await })
         }))))
+    }
+
+    /// distribution has no API for referrers, so clients have listed them under a tag. Once an image is taken over, the
+    /// ledger knows them.
+    async fn referrers_in_place(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Vec<Descriptor>, SourceError> {
+        let Some(tag) = signature_tags(subject).into_iter().next() else { return Ok(Vec::new()) };
+        let context = RequestContext::by_owner(repository);
+        let Some(index) = self.manifest(&context, &Reference::Tag(tag)).await? else { return Ok(Vec::new()) };
+        let mut referrers = Vec::new();
+        for referrer in listed_referrers(&index.bytes) {
+            if !self.is_deleted(repository, RepositoryItem::Manifest(&referrer.digest))? {
+                referrers.push(referrer);
+            }
+        }
+        Ok(referrers)
     }
 
     async fn tags(

@@ -11,17 +11,24 @@ use dockless_fetch::public_name::{DOCKER, is_docker};
 /// The address of docker.io.
 const DOCKER_ADDRESS: &str = "https://registry-1.docker.io";
 
+/// Where the API of a registry usually is.
+const API: &str = "/v2";
+
 /// Stands for all registries that no other upstream names.
 const ANY: &str = "*";
 
 /// A registry to mirror, written as `docker.io`, `registry.lan:5000` or `http://127.0.0.1:5000`, optionally with
 /// another name in front: `docker.io=https://proxy.lan/hub`.
+///
+/// A path is the prefix of the repositories. If it has a component `v2`, the API is there, and the prefix follows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UpstreamAddress {
     /// The prefix of its repositories on this node: `docker.io`, `registry.lan_5000`.
     pub(crate) name: String,
     /// Scheme, host and port. The path is the prefix of the repositories in the registry.
     pub(crate) url: Url,
+    /// The path of the API, which ends in `/v2`.
+    pub(crate) api: String,
 }
 
 /// Why an address is invalid.
@@ -64,7 +71,7 @@ impl UpstreamAddress {
     /// Whether it is the registry that its name says, and no proxy for it.
     #[must_use]
     pub fn is_registry_itself(&self) -> bool {
-        self.host().replace(':', "_") == self.name && self.url.path() == "/"
+        self.host().replace(':', "_") == self.name && self.url.path() == "/" && self.api == API
     }
 
     /// Scheme, host and port.
@@ -105,7 +112,7 @@ impl FromStr for UpstreamAddress {
             _ if has_scheme => address.to_owned(),
             host => format!("https://{host}"),
         };
-        let url = Url::parse(&url).map_err(|_| UpstreamAddressError::Unreadable)?;
+        let mut url = Url::parse(&url).map_err(|_| UpstreamAddressError::Unreadable)?;
         let is_plain = url.username().is_empty() && url.password().is_none() && url.query().is_none();
         let host = url.host_str().filter(|_| is_plain && url.fragment().is_none());
         let host = host.ok_or(UpstreamAddressError::Unreadable)?;
@@ -121,7 +128,12 @@ impl FromStr for UpstreamAddress {
         if text.trim() != ANY && (name.contains('/') || RepositoryName::parse(&name).is_err()) {
             return Err(UpstreamAddressError::Name(name));
         }
-        Ok(Self { name, url })
+        let path = format!("{}/", url.path());
+        let Some((root, prefix)) = path.split_once("/v2/") else {
+            return Ok(Self { name, url, api: API.to_owned() });
+        };
+        url.set_path(prefix.trim_end_matches('/'));
+        Ok(Self { name, url, api: format!("{root}{API}") })
     }
 }
 
@@ -130,7 +142,9 @@ impl fmt::Display for UpstreamAddress {
         if self.is_any() {
             return f.write_str(ANY);
         }
-        write!(f, "{}={}", self.name, self.url.as_str().trim_end_matches('/'))
+        let prefix = self.url.path().trim_end_matches('/');
+        let is_plain = self.api == API && !prefix.split('/').any(|component| component == "v2");
+        write!(f, "{}={}{}{prefix}", self.name, self.origin(), if is_plain { "" } else { &self.api })
     }
 }
 
@@ -150,6 +164,10 @@ mod tests {
             ("http://127.0.0.1:5000", "127.0.0.1_5000=http://127.0.0.1:5000"),
             ("docker.io=http://127.0.0.1:5001", "docker.io=http://127.0.0.1:5001"),
             ("docker.io=https://proxy.lan/hub", "docker.io=https://proxy.lan/hub"),
+            ("corp=https://proxy.lan/v2/", "corp=https://proxy.lan"),
+            ("corp=https://proxy.lan/v2/hub", "corp=https://proxy.lan/hub"),
+            ("corp=https://proxy.lan/v2/v2", "corp=https://proxy.lan/v2/v2"),
+            ("corp=https://proxy.lan/repository/images/v2/", "corp=https://proxy.lan/repository/images/v2"),
             ("HTTPS://Registry.LAN", "registry.lan=https://registry.lan"),
         ] {
             assert_eq!(text.parse::<UpstreamAddress>().unwrap().to_string(), expected, "{text}");

@@ -14,7 +14,6 @@ use dockless_fetch::{
 use dockless_oci::{Descriptor, Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::{Runtime, async_trait};
 use http::{HeaderMap, Method};
-use serde::Deserialize;
 
 use crate::client::{Request, UpstreamClient};
 use crate::error::UpstreamSetupError;
@@ -31,11 +30,6 @@ const VIA: &str = "1.1 dockless-beside";
 /// deletions there take effect immediately.
 pub struct Beside {
     registry: Arc<UpstreamRegistry>,
-}
-
-#[derive(Deserialize)]
-struct ReferrersIndex {
-    manifests: Vec<Descriptor>,
 }
 
 impl Beside {
@@ -100,8 +94,7 @@ impl Source for Beside {
         subject: &Digest,
     ) -> Result<Vec<Descriptor>, SourceError> {
         let index = self.registry.referrers_index(repository, subject).await?;
-        // Registries without this list may return anything.
-        Ok(serde_json::from_slice::<ReferrersIndex>(&index).map(|index| index.manifests).unwrap_or_default())
+        Ok(dockless_oci::index::listed_referrers(&index))
     }
 
     async fn tags(&self, context: &RequestContext) -> Result<Option<Vec<Tag>>, SourceError> {

@@ -177,7 +177,9 @@ impl UpstreamClient {
         if settings.hosts.iter().any(|host| host.skips_verification) {
             builder = builder.tls_backend_preconfigured(dockless_http::trusting_any()?);
         }
-        Self::build(runtime, settings, metrics, builder)
+        let proxy = settings.proxy.clone();
+        let client = Self::build(runtime, settings, metrics, builder)?;
+        Ok(Self { http: client.http.clone().naming_proxy(proxy.as_deref()), ..client })
     }
 
     /// A client that connects only to the address in `settings`, without a proxy or a login.
@@ -593,7 +595,7 @@ impl UpstreamClient {
             Some(api) if !request.rest.is_empty() || !api.path().starts_with("/v2/") => {
                 api.path().trim_end_matches('/')
             }
-            _ => "/v2",
+            _ => &self.address.api,
         };
         let path = format!("{api}/{}{between}{}", request.repository, request.rest);
         let mut url = self.address.url.join(&path).map_err(|_| RequestError::InvalidPath(path))?;

@@ -193,7 +193,11 @@ pub(crate) fn is_trusted(address: &UpstreamAddress, realm: &Url, token_server: O
     let Some(host) = realm.host_str() else { return false };
     let of_docker = address.url.host_str().is_some_and(is_docker) && host == DOCKER_TOKENS;
     let same = realm.origin() == address.url.origin();
-    same || token_server.map_or(of_docker, |named| named.eq_ignore_ascii_case(host))
+    let is_named = |named: &str| match named.to_ascii_lowercase().strip_prefix("*.") {
+        Some(domain) => host == domain || host.ends_with(&format!(".{domain}")),
+        None => named.eq_ignore_ascii_case(host),
+    };
+    same || token_server.map_or(of_docker, is_named)
 }
 
 /// A header value that is not shown in logs.
@@ -218,6 +222,9 @@ mod tests {
             ("quay.io", "https://quay.io:8443/v2/auth", None, false),
             ("registry.gitlab.com", "https://gitlab.com/jwt/auth", None, false),
             ("registry.gitlab.com", "https://gitlab.com/jwt/auth", Some("gitlab.com"), true),
+            ("registry.corp.test", "https://gitlab.corp.test/jwt/auth", Some("*.corp.test"), true),
+            ("registry.corp.test", "https://corp.test/jwt/auth", Some("*.corp.test"), true),
+            ("registry.corp.test", "https://megacorp.test/jwt/auth", Some("*.corp.test"), false),
             ("http://127.0.0.1:5000", "http://127.0.0.1:5001/token", None, false),
             ("http://127.0.0.1:5000", "http://127.0.0.1:5000/token", None, true),
         ] {

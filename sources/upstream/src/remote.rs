@@ -1,6 +1,7 @@
 //! Any registry as the source or target of a copy.
 
 mod delete;
+mod patience;
 mod trial;
 mod upload;
 
@@ -51,6 +52,7 @@ pub struct RemoteRegistry {
     chunk_bytes_max: AtomicU64,
     /// Until when abilities are not tried.
     lacks_until: Lru<Ability, Duration>,
+    patience: patience::Patience,
 }
 
 /// What only some registries can do.
@@ -102,6 +104,7 @@ impl RemoteRegistry {
             refuses_blob_heads: AtomicBool::new(false),
             chunk_bytes_max: AtomicU64::new(u64::MAX),
             lacks_until: Lru::default(),
+            patience: patience::Patience::default(),
         }
     }
 
@@ -563,9 +566,16 @@ impl CopyTarget for RemoteRegistry {
             [(header::CONTENT_TYPE, manifest.media_type.clone())].into_iter().chain(condition).chain(pushed);
         let headers = headers.filter_map(|(name, value)| Some((name, value.try_into().ok()?))).collect();
         let url = self.url(repository, &format!("manifests/{reference}"));
-        let write =
-            Write { method: Method::PUT, url, repository: repository.as_str(), purpose: "push", headers };
+        let write = Write {
+            method: Method::PUT,
+            url,
+            repository: repository.as_str(),
+            purpose: "push",
+            headers,
+            silence_max: self.patience.begin(&manifest.digest),
+        };
         let answer = self.write(&write, manifest.bytes.clone()).await?;
+        self.patience.end(&manifest.digest);
         match answer.status() {
             status if status.is_success() && !is_web_page(&answer) => Ok(true),
             StatusCode::PRECONDITION_FAILED if only_if.is_some() => Ok(false),

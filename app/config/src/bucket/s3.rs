@@ -13,7 +13,8 @@ use super::{ConfigError, PREFIX, Secret, authorities, check_endpoint, contradict
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct S3 {
-    /// The address of the service, such as `https://s3.eu-central-1.amazonaws.com`.
+    /// The address of the service, such as `https://s3.eu-central-1.amazonaws.com`. For a service that wants the bucket
+    /// in the host name, write `https://{bucket}.HOST`.
     endpoint: String,
     /// The bucket, which must exist.
     bucket: String,

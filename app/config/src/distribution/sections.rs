@@ -1,16 +1,17 @@
 //! Applies the table to the values, and translates the sections whose keys depend on each other.
 
-use std::net::ToSocketAddrs as _;
+use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use dockless_registry::LayerUrls;
+use dockless_runtime::Disk;
 use dockless_upstream::UpstreamAddress;
 use toml::{Table, Value};
 
-use super::Distribution;
 use super::table::{self, KEYS, Rule};
 use super::values::{Values, switch};
+use super::{Distribution, aws_credentials};
 use crate::bucket::Driver;
 use crate::environment::is_set;
 use crate::{ConfigError, insert};
@@ -21,8 +22,12 @@ const DIRECTORY: &str = "/var/lib/registry";
 /// The sections of `storage` that are no drivers.
 const NO_DRIVERS: [&str; 5] = ["cache", "delete", "maintenance", "redirect", "tag"];
 
+/// Alibaba's OSS and Tencent's COS.
+const NO_BUCKET_IN_PATH: [&str; 2] = [".aliyuncs.com", ".myqcloud.com"];
+
 /// The keys of Dockless for a configuration of distribution.
 pub(crate) struct Translation<'a> {
+    disk: &'a dyn Disk,
     values: &'a Values,
     /// The keys that the user has given Dockless itself. They win.
     own: &'a Table,
@@ -35,11 +40,13 @@ impl<'a> Translation<'a> {
     /// # Errors
     /// A value is invalid, or asks for a protection that a node does not have.
     pub(crate) fn of(
+        disk: &'a dyn Disk,
         values: &'a Values,
         own: &'a Table,
         environment: &'a [(String, String)],
     ) -> Result<Self, ConfigError> {
-        let mut this = Self { values, own, environment, keys: Table::new(), rest: Distribution::default() };
+        let mut this =
+            Self { disk, values, own, environment, keys: Table::new(), rest: Distribution::default() };
         this.check_keys()?;
         this.copy_keys()?;
         this.address()?;
@@ -278,7 +285,8 @@ impl<'a> Translation<'a> {
     fn proxy(&mut self) -> Result<(), ConfigError> {
         let values = self.values;
         let Some(url) = values.text("proxy.remoteurl")? else { return Ok(()) };
-        let url = url.trim_end_matches('/').trim_end_matches("/v2");
+        // distribution has the API below the path.
+        let url = format!("{}/v2", url.trim_end_matches('/').trim_end_matches("/v2"));
         let address = url.parse::<UpstreamAddress>().or_else(|_| format!("upstream={url}").parse());
         let address =
             address.map_err(|error| values.invalid("proxy.remoteurl", &format!("is invalid: {error}")))?;
@@ -286,12 +294,7 @@ impl<'a> Translation<'a> {
         if let Some(username) = values.text("proxy.username")? {
             upstream.insert("username".to_owned(), username.into());
             upstream.insert("password".to_owned(), values.text("proxy.password")?.unwrap_or_default().into());
-            // As for `registry.gitlab.com`, whose tokens come from `gitlab.com`.
-            if let Some(parent) =
-                address.host().strip_prefix("registry.").filter(|parent| parent.contains('.'))
-            {
-                upstream.insert("token_server".to_owned(), parent.split(':').next().unwrap_or(parent).into());
-            }
+            upstream.insert("token_server".to_owned(), hosts_of_its_domain(&address).into());
         }
         self.set("upstream", vec![upstream]);
         self.rest.cache_of = Some(address.name().to_owned());
@@ -350,8 +353,11 @@ impl<'a> Translation<'a> {
         let scheme = if values.switch("storage.s3.secure")? == Some(false) { "http" } else { "https" };
         let region = values.text("storage.s3.region")?.unwrap_or("us-east-1");
         let endpoint = match values.text("storage.s3.regionendpoint")? {
-            Some(url) if url.contains("://") => url.to_owned(),
-            Some(host) => format!("{scheme}://{host}"),
+            Some(url) => {
+                let (scheme, host) = url.split_once("://").unwrap_or((scheme, url));
+                let bucket = if self.has_bucket_in_host(host)? { "{bucket}." } else { "" };
+                format!("{scheme}://{bucket}{host}")
+            }
             None if region.starts_with("cn-") => format!("https://s3.{region}.amazonaws.com.cn"),
             None => format!("https://s3.{region}.amazonaws.com"),
         };
@@ -374,7 +380,12 @@ impl<'a> Translation<'a> {
             }
             None if self.variable("AWS_ROLE_ARN").is_some() => &["role_arn", "web_identity_token_file"],
             None => {
-                self.set("storage.s3.machine_role", true);
+                match aws_credentials::read(self.disk, &|name| self.variable(name))? {
+                    Some(keys) => {
+                        keys.into_iter().for_each(|(key, text)| self.set(&format!("storage.s3.{key}"), text))
+                    }
+                    None => self.set("storage.s3.machine_role", true),
+                }
                 &[]
             }
         };
@@ -383,6 +394,19 @@ impl<'a> Translation<'a> {
             text.into_iter().for_each(|text| self.set(&format!("storage.s3.{key}"), text));
         }
         Ok(())
+    }
+
+    /// Without `forcepathstyle`, version 2 names the bucket in the path and version 3 in the host. The path is taken,
+    /// unless the service is known to refuse it.
+    fn has_bucket_in_host(&self, endpoint: &str) -> Result<bool, ConfigError> {
+        let host = endpoint.split([':', '/']).next().unwrap_or_default();
+        if host.starts_with('[') || host.parse::<IpAddr>().is_ok() {
+            return Ok(false);
+        }
+        Ok(match self.values.switch("storage.s3.forcepathstyle")? {
+            Some(is_in_path) => !is_in_path,
+            None => NO_BUCKET_IN_PATH.iter().any(|domain| host.ends_with(domain)),
+        })
     }
 
     fn validation(&mut self) -> Result<(), ConfigError> {
@@ -434,6 +458,20 @@ impl<'a> Translation<'a> {
             self.set("log.format", "json");
         }
         Ok(())
+    }
+}
+
+/// The hosts that may get the password for a registry. GitLab's tokens come from another name or port of its domain.
+fn hosts_of_its_domain(address: &UpstreamAddress) -> String {
+    let host = address.host();
+    let name =
+        host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(&*host, |(name, _)| name);
+    if name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
+        return name.to_owned();
+    }
+    match name.split_once('.') {
+        Some((_, parent)) if parent.contains('.') => format!("*.{parent}"),
+        _ => format!("*.{name}"),
     }
 }
 

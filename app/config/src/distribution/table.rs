@@ -99,7 +99,7 @@ pub(super) const KEYS: &[(&str, Rule)] = &[
     ("auth.token.autoredirectpath", Ignored("clients are always sent to `auth.token.realm`")),
     ("proxy.remoteurl", Section("an `upstream` that answers for all names; clients cannot push or delete")),
     ("proxy.username", Section("`username` of that upstream")),
-    ("proxy.password", Section("`password` of that upstream")),
+    ("proxy.password", Section("`password` of that upstream; token servers in its domain get it too")),
     ("proxy.exec", Ignored("name a credential helper in `auth_file` of an `upstream` instead")),
     (
         "proxy.ttl",
@@ -129,12 +129,17 @@ pub(super) const KEYS: &[(&str, Rule)] = &[
     (
         "storage.s3.accesskey",
         Section(
-            "`storage.s3.access_key_id`; else the `AWS_*` variables of a key or a web identity; else the role of the machine",
+            "`storage.s3.access_key_id`; else the `AWS_*` variables of a key or a web identity; else the key in `~/.aws/credentials`; else the role of the machine",
         ),
     ),
     ("storage.s3.secretkey", Text("storage.s3.secret_access_key")),
     ("storage.s3.rootdirectory", OWN_PREFIX),
-    ("storage.s3.forcepathstyle", Needless("the bucket is always in the path")),
+    (
+        "storage.s3.forcepathstyle",
+        Section(
+            "`false` names the bucket in the host of `regionendpoint`; by default only at Alibaba and Tencent",
+        ),
+    ),
     ("storage.s3.v4auth", Needless("requests always have signatures of version 4")),
     ("storage.s3.skipverify", NO_VERIFY),
     ("storage.s3.storageclass", Ignored("objects get the default class of the bucket")),

@@ -147,7 +147,7 @@ fn a_password_stays_as_it_was_written() {
         ]);
         let [upstream] = &settings.upstream[..] else { panic!() };
         assert_eq!(upstream.password.as_ref().unwrap().reveal(), password);
-        assert!(upstream.is_default && upstream.token_server.as_deref() == Some("gitlab.com"));
+        assert!(upstream.is_default && upstream.token_server.as_deref() == Some("*.gitlab.com"));
     }
     let hub = with(&[
         "REGISTRY_PROXY_REMOTEURL=https://registry-1.docker.io",
@@ -155,6 +155,24 @@ fn a_password_stays_as_it_was_written() {
     ]);
     assert_eq!(hub.upstream[0].address.0.name(), "docker.io");
     assert_eq!(hub.distribution.barred().iter().collect::<Vec<_>>(), [Action::Push, Action::Delete]);
+}
+
+#[test]
+fn paths_and_buckets_are_addressed_as_distribution_does() {
+    let nexus = with(&["REGISTRY_PROXY_REMOTEURL=https://nexus.lan/repository/images/"]);
+    assert_eq!(nexus.upstream[0].address.0.to_string(), "nexus.lan=https://nexus.lan/repository/images/v2");
+    assert!(nexus.is_plain_without_logins());
+    for (keys, endpoint) in [
+        ("regionendpoint: s3.lan", "https://s3.lan"),
+        ("regionendpoint: s3.lan, forcepathstyle: false", "https://{bucket}.s3.lan"),
+        ("regionendpoint: 'http://10.0.0.5:9000', forcepathstyle: false", "http://10.0.0.5:9000"),
+        ("regionendpoint: oss-cn-beijing.aliyuncs.com", "https://{bucket}.oss-cn-beijing.aliyuncs.com"),
+    ] {
+        let file =
+            format!("version: 0.1\nstorage: {{s3: {{bucket: b, accesskey: a, secretkey: s, {keys}}}}}");
+        let settings = load(file.as_bytes(), &[]).unwrap();
+        assert_eq!(settings.buckets(&RealDisk).unwrap()[0].endpoint, endpoint);
+    }
 }
 
 #[test]

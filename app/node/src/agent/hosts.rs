@@ -15,6 +15,19 @@ use toml_edit::{DocumentMut, Item, TableLike, Value};
 /// The directory for all registries that have none of their own.
 const DEFAULT: &str = "_default";
 
+/// The keys whose effect an agent has too. It leaves a registry with another, such as the `rewrite` of k3s, to containerd.
+const KEYS: [&str; 9] = [
+    "server",
+    "host",
+    "capabilities",
+    "ca",
+    "client",
+    "skip_verify",
+    "header",
+    "override_path",
+    "dial_timeout",
+];
+
 /// More than a bundle of all public authorities.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
@@ -26,6 +39,8 @@ pub(super) enum HostsError {
     /// Without the text, which may have a password.
     #[error("`{}` has an invalid {part}", path.display())]
     Invalid { path: PathBuf, part: &'static str },
+    #[error("`{}` has the key `{key}`, which only containerd can follow", path.display())]
+    Unsupported { path: PathBuf, key: String },
 }
 
 /// The hosts by the name of their upstream.
@@ -118,6 +133,10 @@ impl HostsFile<'_> {
     }
 
     fn host(&self, address: &str, table: &Item) -> Result<RegistryHost, HostsError> {
+        let mut keys = table.as_table_like().into_iter().flat_map(TableLike::iter);
+        if let Some((key, _)) = keys.find(|(key, _)| !KEYS.contains(key)) {
+            return Err(HostsError::Unsupported { path: self.path.clone(), key: key.to_owned() });
+        }
         let is_set = |key: &str| table.get(key).and_then(Item::as_bool) == Some(true);
         let api = (!address.is_empty()).then(|| RegistryHost::api_of(address, is_set("override_path")));
         let authorities =

@@ -23,7 +23,7 @@ const UNKNOWN_HOSTS: ProblemKind = ProblemKind::warning(
     "agent",
     "cannot use the hosts that containerd has for a registry",
     "containerd pulls from them without this agent, and shares no layers",
-    "correct `hosts.toml`, and keep the certificates that it names in its directory",
+    "correct `hosts.toml` and keep its certificates in its directory, or take the registry out of the upstreams",
 );
 
 /// One mirrored registry.

@@ -105,7 +105,8 @@ impl Connector {
         match service {
             Service::S3 { region, login, encryption } => {
                 let client = AmazonS3Builder::new()
-                    .with_endpoint(endpoint)
+                    .with_endpoint(self.settings.address())
+                    .with_virtual_hosted_style_request(self.settings.has_bucket_in_host())
                     .with_bucket_name(bucket)
                     .with_region(region)
                     // Not every service has bulk deletion, and objects are deleted one by one anyway.

@@ -123,12 +123,25 @@ pub(super) fn is_refusal(error: &StoreError) -> bool {
     matches!(error, StoreError::Io(text) if REFUSED.iter().any(|status| text.contains(status)))
 }
 
+/// Stands for the name of the bucket in an endpoint.
+const BUCKET: &str = "{bucket}";
+
 impl BucketSettings {
+    pub(super) fn has_bucket_in_host(&self) -> bool {
+        self.endpoint.contains(BUCKET)
+    }
+
+    /// The URL to which requests go.
+    pub(super) fn address(&self) -> String {
+        self.endpoint.trim_end_matches('/').replace(BUCKET, &self.bucket)
+    }
+
     /// Rewrites an error from the node's start so that it names the cause: an unusable machine role, a missing bucket
     /// or a refused key.
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
         let StoreError::Io(text) = &error else { return error };
-        let Self { endpoint, bucket, .. } = self;
+        let endpoint = self.address();
+        let bucket = &self.bucket;
         let uses_machine_role = matches!(self.service, Service::S3 { login: S3Login::Machine { .. }, .. });
         // An error that does not name the endpoint comes from the credential service.
         if uses_machine_role && !text.contains(endpoint.as_str()) {

@@ -274,7 +274,7 @@ impl UpstreamClient {
             (Request::ping(), if scope == Scope::Request { Method::HEAD } else { Method::GET });
         let url = match scope {
             // The challenge for the catalog is that of `/v2/`.
-            Scope::Request if url.path() == "/v2/" => {
+            Scope::Request if url.path().ends_with("/v2/") => {
                 self.url(&Request { rest: CATALOG, ..Request::ping() })?
             }
             Scope::Request => url.clone(),
@@ -330,7 +330,9 @@ impl UpstreamClient {
 /// The scopes of the token for a request whose challenge names these.
 fn needed_scopes(url: &Url, challenged: Option<String>) -> String {
     // In the challenge for `/v2/`, ghcr.io has a placeholder as the scope.
-    let Some(scopes) = challenged.filter(|_| url.path() != "/v2/") else { return default_scope(url) };
+    let Some(scopes) = challenged.filter(|_| !url.path().ends_with("/v2/")) else {
+        return default_scope(url);
+    };
     // The challenge for the status of an upload names only `pull`, but its token is kept for the next chunk.
     let is_status =
         url.path().contains("/blobs/uploads/") && !scopes.contains(' ') && scopes.ends_with(":pull");
@@ -339,12 +341,11 @@ fn needed_scopes(url: &Url, challenged: Option<String>) -> String {
 
 /// The scope for `/v2/REPOSITORY/KIND/REFERENCE` or the catalog. A redirect may have renamed the repository.
 fn default_scope(url: &Url) -> String {
-    if let Some((repository, _)) =
-        url.path().strip_prefix("/v2/").and_then(|path| path.rsplit_once("/blobs/uploads/"))
-    {
+    let (_, path) = url.path().split_once("/v2/").unwrap_or_default();
+    if let Some((repository, _)) = path.rsplit_once("/blobs/uploads/") {
         return format!("repository:{repository}:pull,push");
     }
-    match url.path().strip_prefix("/v2/").and_then(|path| path.rsplitn(3, '/').nth(2)) {
+    match path.rsplitn(3, '/').nth(2) {
         Some(repository) => format!("repository:{repository}:pull"),
         None => "registry:catalog:*".to_owned(),
     }

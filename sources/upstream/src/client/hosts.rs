@@ -77,11 +77,20 @@ impl UpstreamClient {
         std::iter::once(self).chain(&self.next_hosts)
     }
 
+    fn is_mirror(&self) -> bool {
+        self.host.as_ref().is_some_and(|host| host.api.is_some())
+    }
+
     /// Sends a request to one host after the other, and returns the first success. Without one, the first refusal or
     /// failure counts, so that content is absent only if all hosts say so.
+    ///
+    /// A mirror that demands a login may get one from containerd's own settings. So it is passed by only with a login
+    /// for the registry itself, and the pull is otherwise left to containerd.
     pub(crate) async fn exchange(&self, request: &Request<'_>) -> Result<Response, SourceError> {
         let is_for_tag = request.rest.starts_with("manifests/") && !request.rest.contains(':');
         let mut outcome = None::<Result<Response, SourceError>>;
+        let has_login = self.has_borrowed_login(request.repository)
+            || self.with_next_hosts().any(|client| client.account(request.repository).is_some());
         for client in Vec::from_iter(self.with_next_hosts()) {
             if is_for_tag && client.host.as_ref().is_some_and(|host| !host.resolves_tags) {
                 continue;
@@ -93,6 +102,7 @@ impl UpstreamClient {
                 {
                     return Ok(answer);
                 }
+                Ok(answer) if is_rejected(&answer) && client.is_mirror() && !has_login => return Ok(answer),
                 answer => answer,
             };
             match &outcome {

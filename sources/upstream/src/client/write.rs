@@ -21,9 +21,8 @@ use crate::challenge::Challenge;
 use crate::error::RequestError;
 use crate::limits::Operation;
 
-/// How long a request may go without sending a byte or getting its response. A registry on object storage copies a
-/// large blob before it confirms the upload.
-const SILENCE_MAX: Duration = Duration::from_secs(5 * 60);
+/// How often the progress of a body is checked.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// A request that needs more than the permission to pull.
 #[derive(Clone)]
@@ -34,6 +33,8 @@ pub(crate) struct Write<'a> {
     /// Tells apart the tokens for one repository: those to push, to delete, and to mount from each other one.
     pub(crate) purpose: &'a str,
     pub(crate) headers: HeaderMap,
+    /// How long it may go without sending a byte or getting its response.
+    pub(crate) silence_max: Duration,
 }
 
 /// A body of a known length that counts its bytes.
@@ -90,7 +91,7 @@ impl UpstreamClient {
         let (key, url) = (write.login_key(), &write.url);
         let send = |authorization: Option<HeaderValue>| -> BoxFuture<'_, _> {
             let sending = self.write_once(write, authorization, body.len() as u64, body.clone().into());
-            Box::pin(self.within(SILENCE_MAX, sending))
+            Box::pin(self.within(write.silence_max, sending))
         };
         let began = self.runtime.clock.monotonic();
         let cached = self.logins.find(url, &key, began);
@@ -119,16 +120,16 @@ impl UpstreamClient {
         let sent = Arc::<AtomicU64>::default();
         let body = Body::wrap(Streamed { bytes: Mutex::new(bytes), left: length, sent: sent.clone() });
         let mut sending = Box::pin(self.write_once(write, authorization, length, body));
-        loop {
+        let mut silence = Duration::ZERO;
+        while silence < write.silence_max {
             let before = sent.load(Ordering::Relaxed);
-            match timeout(&*self.runtime.clock, SILENCE_MAX, &mut sending).await {
-                Ok(answer) => return answer,
-                Err(_) if sent.load(Ordering::Relaxed) == before => {
-                    return Err(RequestError::Timeout(SILENCE_MAX));
-                }
-                Err(_) => {}
+            if let Ok(answer) = timeout(&*self.runtime.clock, CHECK_EVERY, &mut sending).await {
+                return answer;
             }
+            silence =
+                if sent.load(Ordering::Relaxed) == before { silence + CHECK_EVERY } else { Duration::ZERO };
         }
+        Err(RequestError::Timeout(write.silence_max))
     }
 
     async fn write_once(

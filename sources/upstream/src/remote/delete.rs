@@ -31,7 +31,14 @@ impl RemoteRegistry {
     ) -> Result<Response, SourceError> {
         let url = self.url(repository, &format!("manifests/{reference}"));
         let (repository, headers) = (repository.as_str(), HeaderMap::new());
-        let write = Write { method: Method::DELETE, url, repository, purpose: "delete", headers };
+        let write = Write {
+            method: Method::DELETE,
+            url,
+            repository,
+            purpose: "delete",
+            headers,
+            silence_max: super::patience::FIRST,
+        };
         self.write(&write, Bytes::new()).await
     }
 

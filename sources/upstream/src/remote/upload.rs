@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 
-use super::{RemoteRegistry, text};
+use super::{RemoteRegistry, patience, text};
 use crate::client::Write;
 use crate::error::RequestError;
 use crate::limits::Operation;
@@ -63,13 +63,15 @@ impl RemoteRegistry {
         bytes: BlobStream,
     ) -> Result<(), SourceError> {
         let chunk_max = self.chunk_bytes_max.load(Ordering::Relaxed);
+        let silence_max = self.patience.begin(&upload.digest);
         let is_at_once = rest.start == 0 && rest.end <= AT_ONCE_BYTES_MAX.min(chunk_max);
         let mut bytes = Some(bytes).filter(|_| !rest.is_empty());
         if let Some(bytes) = bytes.take_if(|_| !is_at_once) {
             let (chunked, mut start) = (Chunked::new((bytes, Bytes::new()).into()), rest.start);
             while start < rest.end {
                 let length = chunk_max.min(rest.end - start);
-                let mut patch = request(Method::PATCH, self.location(upload)?, upload);
+                let mut patch =
+                    Write { silence_max, ..request(Method::PATCH, self.location(upload)?, upload) };
                 // A whole blob is a stream, as docker sends it. Registries have lower limits for chunks.
                 if length < rest.end {
                     let range = HeaderValue::try_from(format!("{start}-{}", start + length - 1));
@@ -82,12 +84,14 @@ impl RemoteRegistry {
         }
         let mut url = self.location(upload)?;
         url.query_pairs_mut().append_pair("digest", upload.digest.as_str());
-        let put = request(Method::PUT, url, upload);
+        let silence_max = silence_max + patience::time_to_store(rest.end);
+        let put = Write { silence_max, ..request(Method::PUT, url, upload) };
         let answer = match bytes {
             Some(bytes) => self.unless_too_large(self.stream(&put, rest.end, bytes).await?, rest.clone())?,
             None => self.write(&put, Bytes::new()).await?,
         };
         if answer.status().is_success() {
+            self.patience.end(&upload.digest);
             return Ok(());
         }
         Err(self.refusal(answer, &format!("push to {}", upload.repository)).await)
@@ -98,11 +102,13 @@ impl RemoteRegistry {
         upload: &mut BlobUpload,
         windows: Bytes,
     ) -> Result<(), SourceError> {
-        let mut patch = request(Method::PATCH, self.location(upload)?, upload);
+        let silence_max = self.patience.begin(&upload.digest);
+        let mut patch = Write { silence_max, ..request(Method::PATCH, self.location(upload)?, upload) };
         patch.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(DELTA_MEDIA_TYPE));
         // In small pieces, because a stream is only given up if it stands still.
         let pieces = Vec::from_iter(windows.chunks(16 << 10).map(|piece| Ok(windows.slice_ref(piece))));
         let answer = self.stream(&patch, windows.len() as u64, stream::iter(pieces).boxed()).await?;
+        self.patience.end(&upload.digest);
         self.continue_at(upload, answer).await
     }
 
@@ -222,5 +228,6 @@ fn request(method: Method, url: Url, upload: &BlobUpload) -> Write<'_> {
         repository: upload.repository.as_str(),
         purpose,
         headers: HeaderMap::from_iter(headers),
+        silence_max: patience::FIRST,
     }
 }
