@@ -31,7 +31,7 @@ fn mirror_of(registry: &Process, further: &[&str]) -> Process {
 }
 
 /// Writes a configuration file into `directory`, and returns its path.
-fn config(directory: &Path, text: &str) -> String {
+pub(crate) fn config(directory: &Path, text: &str) -> String {
     let path = directory.join("dockless.toml");
     write_file_durable(&RealDisk, &path, text.as_bytes(), false).unwrap();
     path.display().to_string()

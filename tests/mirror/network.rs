@@ -50,7 +50,7 @@ async fn the_command_line_and_the_mirror_use_the_proxy_of_the_environment() {
         ["HTTPS_PROXY", "HTTP_PROXY"].map(|name| (name.to_owned(), format!("http://a:b@{proxy}")));
     let root = tempfile::tempdir().unwrap();
     let mut trust = std::process::Command::new(binary());
-    trust.env_clear().envs(environment.clone()).args(["trust", "registry.invalid", "--yes", "--root"]);
+    trust.env_clear().envs(environment.clone()).args(["trust", "registry.invalid:5000", "--yes", "--root"]);
     let trusted = trust.arg(root.path()).output().unwrap();
     assert!(trusted.status.success(), "{trusted:?}");
     let text = format!(
@@ -63,6 +63,41 @@ async fn the_command_line_and_the_mirror_use_the_proxy_of_the_environment() {
         Process::start(&Options { arguments, environment: environment.to_vec(), ..Options::default() });
     pull(&node.client(), "far/app", "", &image).await;
     pull(&node.client(), "near/app", "", &image).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_resumes_an_upload_whose_confirmation_never_comes() {
+    let [source, target] = [(); 2].map(|()| Process::start(&Options::default()));
+    let image = ImageBuilder::new(3).build();
+    source.client().push_image("app", Some("1"), &image).await;
+    let stalls = Arc::new(Semaphore::new(1));
+    let left = stalls.clone();
+    let link = relay(target.address(), move |mut client, mut server| {
+        let left = left.clone();
+        async move {
+            let (mut requests, mut to_client) = client.split();
+            let (mut responses, mut to_server) = server.split();
+            let forward = async {
+                let mut bytes = vec![0; 1 << 16];
+                while let length @ 1.. = requests.read(&mut bytes).await? {
+                    if bytes.starts_with(b"PUT /v2/app/blobs/") && left.forget_permits(1) == 1 {
+                        return copy(&mut requests, &mut tokio::io::sink()).await;
+                    }
+                    to_server.write_all(&bytes[..length]).await?;
+                }
+                Ok(0)
+            };
+            tokio::try_join!(forward, copy(&mut responses, &mut to_client)).map(drop)
+        }
+    })
+    .await;
+    let clock = Runtime::real().clock;
+    let began = clock.monotonic();
+    dockless_testkit::command::on(&source.data(), &["copy", "app:1", &format!("http://{link}/app:1")])
+        .expect(0);
+    assert_eq!(stalls.available_permits(), 0);
+    assert!((30..120).contains(&(clock.monotonic() - began).as_secs()));
+    pull(&target.client(), "app", "", &image).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -56,7 +56,7 @@ Reach it from other machines:
 
 Manage a node from another machine:
   docker login HOST:5000                 or podman login, or dockless login
-  dockless --host HOST ls
+  dockless --host HOST:5000 ls
 
 Exit codes:
   0  done

@@ -32,9 +32,9 @@ pub struct RemoteEngine {
 }
 
 impl RemoteEngine {
-    /// `host` names the machine in messages.
-    pub fn probe(shell: Shell, host: String) -> Result<Self, Failure> {
-        let stores = Survey::take(&shell)?.stores(&StoreChoice::default())?;
+    /// All engines, or only the named one. `host` names the machine in messages.
+    pub fn probe(shell: Shell, host: String, engine: Option<EngineKind>) -> Result<Self, Failure> {
+        let stores = Survey::take(&shell)?.stores(&StoreChoice { engine, ..StoreChoice::default() })?;
         let script = "for p in zstd gzip; do command -v $p >/dev/null && echo $p; done; \
                       dockless receive encode --help >/dev/null 2>&1 && echo dockless; true";
         let programs = shell.ask(script).map_err(|error| error.failure("cannot run a shell"))?;

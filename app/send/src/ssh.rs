@@ -26,6 +26,9 @@ const OPTIONS: [&str; 6] = [
 const NEEDS_USER: [&str; 3] =
     ["Permission denied", "Host key verification failed", "authentication failures"];
 
+/// Precedes the options of the user wherever the errors of ssh are read, because `LogLevel QUIET` would hide them.
+const REPORTS_ERRORS: &str = "LogLevel=ERROR";
+
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// A machine as ssh names it: `[USER@]HOST[:PORT]`.
@@ -134,7 +137,8 @@ impl Ssh {
             Ok(Some(master))
         };
         // Logins that need no answer run at the same time.
-        let mut master = start(&["-o", "BatchMode=yes"], log.writer().map_err(not_started)?);
+        let mut master =
+            start(&["-o", "BatchMode=yes", "-o", REPORTS_ERRORS], log.writer().map_err(not_started)?);
         let said = log.message();
         if matches!(master, Ok(None)) && NEEDS_USER.iter().any(|words| said.contains(words)) {
             (login.with_terminal)(&mut || master = start(&[], Stdio::inherit()));
@@ -163,8 +167,10 @@ impl Ssh {
 
     /// The command that runs a script there.
     pub(crate) fn command(&self, script: &str) -> Command {
-        let mut ssh =
-            self.with_arguments(Command::new("ssh"), &["-o", "ControlMaster=no", "-o", "BatchMode=yes"]);
+        let mut ssh = self.with_arguments(
+            Command::new("ssh"),
+            &["-o", "ControlMaster=no", "-o", "BatchMode=yes", "-o", REPORTS_ERRORS],
+        );
         // The user's shell may be fish or csh.
         ssh.arg(format!("sh -c {}", quoted(script)));
         ssh

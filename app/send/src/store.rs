@@ -1,6 +1,6 @@
 //! Chooses the image store of a machine: of several, the one whose containers will run the image.
 //!
-//! A machine may have docker, the user's and root's podman, and the namespaces of containerd and of k3s. A store whose
+//! A machine may have docker, the user's and root's podman, and the namespaces of containerd, k3s and RKE2. A store whose
 //! containers use one of the repositories wins, else one that has containers at all. Between two of these the user
 //! chooses, and also if a store may have containers but cannot be asked. If nothing runs, the first installed engine
 //! gets the image.
@@ -13,12 +13,13 @@ use dockless_engines::TaggedName;
 use crate::shell::{CommandError, Shell};
 
 /// These print the programs of a machine, and signs of engines that the user may not be allowed to ask.
-const SURVEY: [&str; 8] = [
-    "for p in ctr k3s podman; do command -v $p >/dev/null && echo $p; done",
+const SURVEY: [&str; 9] = [
+    "for p in ctr k3s podman /var/lib/rancher/rke2/bin/ctr; do command -v $p >/dev/null && echo $p; done",
     "case $(docker --version 2>/dev/null) in Docker*) echo docker;; esac",
     r#"s=${CONTAINERD_ADDRESS:-/run/containerd/containerd.sock}; [ -e "$s" ] && echo ctr-listens; [ -w "$s" ] && echo ctr-is-open"#,
     "[ -e /run/containerd/io.containerd.runtime.v2.task/k8s.io ] && echo ctr-has-pods",
     "[ -e /run/k3s/containerd ] && echo k3s-has-pods",
+    "case $CONTAINERD_ADDRESS in /run/k3s/*) echo ctr-is-of-k3s;; esac",
     r#"[ "$(id -u)" != 0 ] && grep -l "^Name:.conmon" /proc/[0-9]*/status 2>/dev/null | xargs grep -q "^Uid:.0[^0-9]" 2>/dev/null && echo root-has-conmon"#,
     r#"grep -qs "^Name:.conmon" /proc/[0-9]*/status && echo has-conmon"#,
     "true",
@@ -31,7 +32,11 @@ const NOT_LISTENING: [&str; 3] =
 /// The namespaces of docker and BuildKit.
 pub(crate) const FOREIGN_NAMESPACES: [&str; 2] = ["moby", "buildkit"];
 
-const KUBERNETES: &str = "k8s.io";
+pub(crate) const KUBERNETES: &str = "k8s.io";
+
+/// RKE2 has the socket of k3s, and a `ctr` that is on no `PATH`.
+const RKE2_CTR: &str = "/var/lib/rancher/rke2/bin/ctr";
+const RKE2_SOCKET: &str = " -a /run/k3s/containerd/containerd.sock";
 
 /// A kind of container engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,11 +45,12 @@ pub enum EngineKind {
     Podman,
     Containerd,
     K3s,
+    Rke2,
 }
 
 impl EngineKind {
     /// In the order of preference. docker brings a containerd with it.
-    const ALL: [Self; 4] = [Self::Docker, Self::Podman, Self::Containerd, Self::K3s];
+    const ALL: [Self; 5] = [Self::Docker, Self::Podman, Self::Containerd, Self::K3s, Self::Rke2];
 
     /// The name of the product.
     #[must_use]
@@ -54,16 +60,26 @@ impl EngineKind {
             Self::Podman => "podman",
             Self::Containerd => "containerd",
             Self::K3s => "k3s",
+            Self::Rke2 => "rke2",
         }
     }
 
     fn program(self) -> &'static str {
-        if self == Self::Containerd { "ctr" } else { self.name() }
+        match self {
+            Self::Containerd => "ctr",
+            Self::Rke2 => RKE2_CTR,
+            _ => self.name(),
+        }
+    }
+
+    /// Whether it is a distribution of Kubernetes with its own containerd.
+    fn is_kubernetes(self) -> bool {
+        matches!(self, Self::K3s | Self::Rke2)
     }
 
     /// Whether `ctr` drives it.
     pub(crate) fn has_namespaces(self) -> bool {
-        matches!(self, Self::Containerd | Self::K3s)
+        self == Self::Containerd || self.is_kubernetes()
     }
 }
 
@@ -72,14 +88,14 @@ impl FromStr for EngineKind {
 
     fn from_str(text: &str) -> Result<Self, InvalidArgument> {
         let found = Self::ALL.into_iter().find(|kind| kind.name() == text);
-        found.ok_or_else(|| InvalidArgument::new(text, "docker, podman, containerd or k3s"))
+        found.ok_or_else(|| InvalidArgument::new(text, "docker, podman, containerd, k3s or rke2"))
     }
 }
 
 /// What the user has said about the store.
 #[derive(Clone, Debug, Default)]
 pub struct StoreChoice {
-    /// The engine. `Containerd` includes that of k3s.
+    /// The engine. `Containerd` includes those of k3s and RKE2.
     pub engine: Option<EngineKind>,
     /// The namespace of containerd.
     pub namespace: Option<String>,
@@ -105,7 +121,12 @@ struct Busy {
 impl Store {
     /// The beginning of its commands, without the namespace. sudo has a shorter `PATH`.
     pub(crate) fn program(&self) -> String {
-        let (program, verb) = (self.kind.program(), if self.kind == EngineKind::K3s { " ctr" } else { "" });
+        let program = self.kind.program();
+        let verb = match self.kind {
+            EngineKind::K3s => " ctr",
+            EngineKind::Rke2 => RKE2_SOCKET,
+            _ => "",
+        };
         if self.uses_sudo {
             return format!(r#"sudo -n "$(command -v {program})"{verb}"#);
         }
@@ -151,7 +172,7 @@ impl Store {
     fn options(&self) -> String {
         let into = format!("--into {}", self.kind.name());
         match (&self.namespace, self.kind) {
-            (Some(namespace), EngineKind::K3s) if namespace == KUBERNETES => into,
+            (Some(namespace), kind) if kind.is_kubernetes() && namespace == KUBERNETES => into,
             (Some(namespace), _) => format!("{into} --namespace {namespace}"),
             (None, EngineKind::Podman) if self.uses_sudo => format!("{into} --sudo"),
             (None, EngineKind::Podman) => format!("{into} --sudo=false"),
@@ -170,7 +191,8 @@ impl Survey {
             || shell.ask(&SURVEY.join("; ")).map(|answer| Self(answer.lines().map(str::to_owned).collect()));
         let survey = ask().map_err(failure)?;
         // `ctr` may only be a part of a docker that is elsewhere.
-        if survey.has("docker") || survey.has("podman") {
+        let lacks_k3s = survey.has("k3s-has-pods") && !survey.has("k3s") && !survey.has(RKE2_CTR);
+        if (survey.has("docker") || survey.has("podman")) && !lacks_k3s {
             return Ok(survey);
         }
         shell.add_login_path().and_then(|()| ask()).map_err(failure)
@@ -189,8 +211,7 @@ impl Survey {
         };
         let mut stores = Vec::new();
         for kind in EngineKind::ALL.into_iter().filter(is_wanted).filter(|kind| self.has(kind.program())) {
-            let namespace =
-                choice.namespace.clone().or((kind == EngineKind::K3s).then(|| KUBERNETES.to_owned()));
+            let namespace = choice.namespace.clone().or(kind.is_kubernetes().then(|| KUBERNETES.to_owned()));
             stores.push(Store { kind, uses_sudo: choice.sudo == Some(true), namespace });
             if kind == EngineKind::Podman && choice.sudo.is_none() && self.has("root-has-conmon") {
                 stores.push(Store { kind, uses_sudo: true, namespace: None });
@@ -216,6 +237,12 @@ impl Survey {
         names: &[&TaggedName],
     ) -> Result<Store, Failure> {
         let stores = self.stores(choice)?;
+        let reaches_pods = self.has("ctr-is-of-k3s") || stores.iter().any(|store| store.kind.is_kubernetes());
+        if self.has("k3s-has-pods") && !reaches_pods && choice.engine.is_none() {
+            return Err(Failure::failed("k3s or RKE2 runs there, but its program is not found").hint(
+                format!("put `k3s` on the PATH, let the user run {RKE2_CTR}, or {}", how_to_choose(&stores)),
+            ));
+        }
         if let [only] = &stores[..]
             && (only.kind != EngineKind::Containerd || only.namespace.is_some())
         {
@@ -243,7 +270,7 @@ impl Survey {
         mut store: Store,
     ) -> Result<Vec<Busy>, CommandError> {
         let has_signs = match store.kind {
-            EngineKind::K3s => self.has("k3s-has-pods"),
+            EngineKind::K3s | EngineKind::Rke2 => self.has("k3s-has-pods"),
             EngineKind::Containerd => self.has("ctr-has-pods"),
             EngineKind::Podman | EngineKind::Docker => false,
         };
@@ -257,7 +284,7 @@ impl Survey {
             Err(error) => return Err(error),
         };
         let mut parts = Vec::<Busy>::new();
-        if store.kind == EngineKind::K3s && has_signs {
+        if store.kind.is_kubernetes() && has_signs {
             parts.push(Busy { store: store.clone(), images: Vec::new() });
         }
         for (namespace, image) in containers {
@@ -280,7 +307,7 @@ impl Survey {
             // Each of its containers has a process `conmon`.
             EngineKind::Podman => !self.has("has-conmon"),
             EngineKind::Containerd => is_stopped && !self.has("ctr-has-pods"),
-            EngineKind::K3s => !self.has("k3s-has-pods"),
+            EngineKind::K3s | EngineKind::Rke2 => !self.has("k3s-has-pods"),
         }
     }
 }

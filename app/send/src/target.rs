@@ -12,7 +12,9 @@ use crate::image::{Image, parse_platform};
 use crate::receiver::RECEIVER_PROTOCOL;
 use crate::shell::{CommandError, Shell};
 use crate::ssh::quoted;
-use crate::store::{EngineKind, FOREIGN_NAMESPACES, Store, StoreChoice, Survey};
+use crate::store::{
+    EngineKind, FOREIGN_NAMESPACES, KUBERNETES, Store, StoreChoice, Survey, is_same_repository,
+};
 
 /// The first docker that reads zstd.
 const DOCKER_WITH_ZSTD: u32 = 23;
@@ -86,7 +88,7 @@ impl<'a> Target<'a> {
             }
             EngineKind::Podman if store.uses_sudo => drop(self.shell.ask(&format!("{engine} --version"))?),
             EngineKind::Podman => {}
-            EngineKind::Containerd | EngineKind::K3s => {
+            EngineKind::Containerd | EngineKind::K3s | EngineKind::Rke2 => {
                 let answer = self.shell.ask(&format!(
                     r#"all=$({engine} namespaces ls -q) && for n in $all; do {engine} -n $n images ls -q | sed "s/^/$n /"; done"#
                 ))?;
@@ -95,9 +97,15 @@ impl<'a> Target<'a> {
                 let images =
                     Vec::from_iter(images.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())));
                 let first = names.first().map(|name| complete_name(name)).unwrap_or_default();
+                // Pods find an image only there, even if another namespace has got it by mistake.
+                let is_of_pods = images.iter().any(|(namespace, held)| {
+                    let held = TaggedName::parse(held).filter(|_| namespace == KUBERNETES);
+                    held.is_some_and(|held| names.iter().any(|name| is_same_repository(name, &held)))
+                });
                 let namespace = store
                     .namespace
                     .as_deref()
+                    .or(is_of_pods.then_some(KUBERNETES))
                     .unwrap_or_else(|| choose_namespace(&first, &images))
                     .to_owned();
                 let names =
@@ -182,7 +190,7 @@ impl<'a> Target<'a> {
     fn names_for(&self, image: &Image<'_>) -> Vec<String> {
         let name = &image.source.name;
         match self.kind {
-            EngineKind::Containerd | EngineKind::K3s => vec![complete_name(name)],
+            EngineKind::Containerd | EngineKind::K3s | EngineKind::Rke2 => vec![complete_name(name)],
             // For docker, a short name and its full one are the same. podman has both.
             EngineKind::Podman if !image.source.is_local_name && name.typed != name.complete => {
                 vec![complete_name(name), name.to_string()]

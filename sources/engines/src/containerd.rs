@@ -136,15 +136,15 @@ impl Containerd {
 }
 
 /// The namespace of containerd for an image: the one that already has the name, so that a pull finds the new image; else
-/// one with other images of the repository; else that of Kubernetes if it has images; else the default. `held` are the
-/// namespaces and names of all images.
+/// one with other images of the repository, in doubt that of Kubernetes; else that one if it has images; else the
+/// default. `held` are the namespaces and names of all images.
 #[must_use]
 pub fn choose_namespace<'a>(name: &str, held: &'a [(String, String)]) -> &'a str {
     let repository_of = |name: &str| EngineName::parse(name).map(|name| name.repository);
     let repository = repository_of(name);
     let likeness = |(namespace, other): &&(String, String)| match other {
-        other if other == name => 3,
-        other if repository_of(other) == repository => 2,
+        other if other == name => 4,
+        other if repository_of(other) == repository => 2 + u8::from(namespace == KUBERNETES),
         _ => u8::from(namespace == KUBERNETES),
     };
     // Of equal ones, the first wins.

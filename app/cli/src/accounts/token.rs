@@ -27,7 +27,7 @@ const KEY_BYTES_MAX: usize = 16 << 10;
 A token is used as a password. A user's token is limited to the permissions that
 it grants. A robot has only the permissions of its token.
 
-  dockless --host registry.lan token add laptop
+  dockless --host registry.lan:5000 token add laptop
       for the user of your `docker login`
   dockless token add ci --for acme --robot --grant 'acme/**=push' --expires 90d
       the user acme+ci, for a build server

@@ -32,7 +32,7 @@ rules allow. See also `dockless org`, `dockless token` and `dockless public`.
 
   dockless user add alice                prints a password for her
   dockless user add root --administrator
-  dockless --host registry.lan user ls   from another machine, as an administrator")]
+  dockless --host registry.lan:5000 user ls   from another machine")]
 pub(crate) struct User {
     #[command(subcommand)]
     action: Action,

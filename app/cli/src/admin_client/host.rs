@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use dockless_config::failure::InvalidArgument;
 
-/// The port of a name without scheme and port: the default of nodes.
-const PORT_DEFAULT: u16 = 5000;
+/// The port of a name without one, as for docker and in the names of images.
+const PORT_DEFAULT: u16 = 443;
 
 /// A host and port.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,6 +27,10 @@ impl Host {
             || self.name.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
     }
 
+    pub(crate) fn has_default_port(&self) -> bool {
+        self.port == PORT_DEFAULT
+    }
+
     /// The name, in brackets if it is an IPv6 address.
     fn bracketed(&self) -> String {
         if self.name.contains(':') { format!("[{}]", self.name) } else { self.name.clone() }
@@ -35,7 +39,7 @@ impl Host {
     /// The possible beginnings of image names for this host, which are also the names of the clients' directories. The
     /// port 443 may be omitted there.
     pub(crate) fn names(&self) -> impl Iterator<Item = String> {
-        std::iter::once(self.to_string()).chain((self.port == 443).then(|| self.bracketed()))
+        std::iter::once(self.to_string()).chain(self.has_default_port().then(|| self.bracketed()))
     }
 }
 
@@ -44,9 +48,7 @@ impl FromStr for Host {
 
     fn from_str(text: &str) -> Result<Self, InvalidArgument> {
         let invalid = || InvalidArgument::new(text, "HOST or HOST:PORT");
-        let (bare, default_port) =
-            text.strip_prefix("https://").map_or((text, PORT_DEFAULT), |bare| (bare, 443));
-        Self::parse(bare, default_port).ok_or_else(invalid)
+        Self::parse(text.strip_prefix("https://").unwrap_or(text), PORT_DEFAULT).ok_or_else(invalid)
     }
 }
 
@@ -86,11 +88,11 @@ mod tests {
     #[test]
     fn hosts_are_parsed_in_the_notation_of_clients() {
         let table = [
-            ("reg.example.org", &["reg.example.org:5000"][..]),
+            ("reg.example.org", &["reg.example.org:443", "reg.example.org"][..]),
             ("reg.example.org:5443", &["reg.example.org:5443"]),
             ("https://10.0.0.5:443/", &["10.0.0.5:443", "10.0.0.5"]),
             ("https://reg.example.org", &["reg.example.org:443", "reg.example.org"]),
-            ("[::1]", &["[::1]:5000"]),
+            ("[::1]:5000", &["[::1]:5000"]),
             ("[fd00::1]:443", &["[fd00::1]:443", "[fd00::1]"]),
         ];
         for (text, names) in table {

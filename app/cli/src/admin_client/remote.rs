@@ -52,7 +52,11 @@ impl FromStr for Remote {
             return Ok(Self { host, tls: false, prefix });
         }
         let host: Host = address.parse()?;
-        Ok(Self { tls: text.starts_with("https://") || !host.is_loopback(), host, prefix })
+        Ok(Self {
+            tls: text.starts_with("https://") || !host.is_loopback() || host.has_default_port(),
+            host,
+            prefix,
+        })
     }
 }
 
@@ -86,7 +90,13 @@ impl AdminClient {
         headers.extend(account.as_ref().and_then(logins::basic).map(|login| (header::AUTHORIZATION, login)));
         let connect = async {
             let stream = dockless_http::connect(&place).await;
-            let stream = stream.map_err(|error| unreachable(&place, &error.to_string()))?;
+            let stream = stream.map_err(|error| {
+                let failure = unreachable(&place, &error.to_string());
+                if remote.host.has_default_port() {
+                    return failure.hint("a node usually has another port: write HOST:5000");
+                }
+                failure
+            })?;
             if !remote.tls {
                 return Self::over(runtime.clone(), stream, place.clone(), &api, headers).await;
             }
@@ -135,8 +145,8 @@ mod tests {
     #[test]
     fn the_address_determines_the_scheme() {
         let read = |text: &str| text.parse::<Remote>().map(|remote| remote.to_string());
-        assert_eq!(read("registry.lan").unwrap(), "https://registry.lan:5000");
-        assert_eq!(read("registry.lan:443").unwrap(), "https://registry.lan:443");
+        assert_eq!(read("registry.lan").unwrap(), "https://registry.lan:443");
+        assert_eq!(read("registry.lan:5000").unwrap(), "https://registry.lan:5000");
         assert_eq!(read("http://registry.lan").unwrap(), "http://registry.lan:80");
         assert_eq!(read("127.0.0.1:5001").unwrap(), "http://127.0.0.1:5001");
         assert_eq!(read("https://localhost").unwrap(), "https://localhost:443");

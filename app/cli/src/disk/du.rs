@@ -57,14 +57,19 @@ impl Du {
         let mut json = JsonList::new("repositories");
         let mut table = Table::new(&[">SIZE", ">BLOBS", "REPOSITORY"]);
         while let Some(page) = pages.next(&mut client).await? {
-            // As in `ls`, a name needs a manifest to be listed.
-            let rows = page.repositories.into_iter().filter(|row| row.manifests > 0);
+            // The layers of an unfinished push count for quotas, although `ls` does not list their repository.
+            let rows = page.repositories.into_iter().filter(|row| row.manifests > 0 || row.bytes > 0);
             if self.node.json {
                 json.extend(rows)?;
                 continue;
             }
-            for RepositoryRow { name, bytes, blobs, .. } in rows {
-                table.row(vec![output::size(bytes), blobs.to_string(), name.to_string()]);
+            for RepositoryRow { name, bytes, blobs, manifests, .. } in rows {
+                let name = if manifests > 0 {
+                    name.to_string()
+                } else {
+                    format!("{name} (layers without an image)")
+                };
+                table.row(vec![output::size(bytes), blobs.to_string(), name]);
             }
             table.print_if_long()?;
         }

@@ -54,7 +54,7 @@ rootless docker, podman and nerdctl look. For the programs that cannot be
 configured, such as curl, the flag is printed. The command ends with \"Done\" once
 each engine that runs here has reached the node.")]
 pub(crate) struct Trust {
-    /// The node's address, as used in image names; the default port is 5000
+    /// The node's address, as used in image names, such as registry.lan:5000
     #[arg(value_name = "HOST[:PORT]")]
     host: Host,
     /// Remove what an earlier `dockless trust` wrote for this host

@@ -27,7 +27,7 @@ use serde_json::json;
 use self::since::{Blob, Earlier};
 use self::target::{LayoutFiles, Written};
 use super::foreign;
-use super::image_list::{self, ImageArgument, ImageList};
+use super::image_list::{self, ImageArgument, ImageList, ImagePattern};
 use crate::NodeArgs;
 use crate::admin_client::addresses::without_scheme;
 use crate::admin_client::{AdminClient, logins, missing};
@@ -57,8 +57,8 @@ as deltas. Only `dockless import` reads such files.
   dockless export @images.txt --since receipt.json --to update.tar
   dockless export you/app:2 --since you/app:1 --to update.tar")]
 pub(crate) struct Export {
-    /// REPOSITORY:TAG, REPOSITORY@DIGEST, or REPOSITORY for all its tags. @FILE is a list of images, or a YAML file that
-    /// names them
+    /// REPOSITORY:TAG, REPOSITORY@DIGEST, or REPOSITORY for all its tags; `*` and `**` match as for `copy`. @FILE is a
+    /// list of images, or a YAML file that names them
     #[arg(required_unless_present = "all", value_name = "IMAGE", value_parser = image_or_list)]
     images: Vec<String>,
     /// Every tag of every repository
@@ -81,7 +81,7 @@ pub(crate) struct Export {
 }
 
 fn image_or_list(text: &str) -> Result<String, TargetError> {
-    if !text.starts_with('@') {
+    if !text.starts_with('@') && !text.contains('*') {
         without_scheme(text).parse::<Target>()?;
     }
     Ok(text.to_owned())
@@ -242,6 +242,16 @@ impl Export {
             if let Some(list) = ImageList::of_argument(argument)? {
                 images
                     .extend(list.on_node(client).await?.into_iter().map(|image| (image.target(), image.tag)));
+                continue;
+            }
+            if argument.contains('*') {
+                images.extend(
+                    ImagePattern::parse(argument)?
+                        .on_node(client)
+                        .await?
+                        .into_iter()
+                        .map(|image| (image, None)),
+                );
                 continue;
             }
             match ImageArgument::resolve(client, argument).await? {

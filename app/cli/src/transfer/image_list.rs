@@ -3,6 +3,7 @@
 mod argument;
 mod compose;
 mod parse;
+mod pattern;
 
 use std::collections::HashSet;
 use std::io::Read as _;
@@ -15,7 +16,9 @@ use dockless_runtime::decode_text;
 use dockless_runtime::disk::{RealDisk, read_file};
 
 pub(super) use self::argument::{ImageArgument, explain_unmirrored};
+use self::compose::Services;
 pub(super) use self::parse::Listed;
+pub(super) use self::pattern::ImagePattern;
 use crate::admin_client::AdminClient;
 use crate::terminal::output;
 
@@ -37,17 +40,16 @@ pub(super) struct ImageList {
 impl ImageList {
     /// The list that an argument names; `None` if it names an image.
     pub(super) fn of_argument(argument: &str) -> Result<Option<Self>, Failure> {
-        Self::read(argument, |_, _| Vec::new())
+        Self::read(argument, Services::Named, None)
     }
 
     /// The same with the images that compose builds for services without `image`, and that only an engine has.
     /// `project` is the value of `COMPOSE_PROJECT_NAME`.
     pub(super) fn with_built(argument: &str, project: Option<&str>) -> Result<Option<Self>, Failure> {
-        Self::read(argument, |text, path| compose::built_images(text, Path::new(path), project))
+        Self::read(argument, Services::Started, project)
     }
 
-    /// `more` gives further names for the text and the path of the file.
-    fn read(argument: &str, more: impl Fn(&str, &str) -> Vec<String>) -> Result<Option<Self>, Failure> {
+    fn read(argument: &str, services: Services, project: Option<&str>) -> Result<Option<Self>, Failure> {
         let Some(path) = argument.strip_prefix('@') else { return Ok(None) };
         let (mut piped, name) =
             (Vec::new(), if path == "-" { "the input".to_owned() } else { format!("`{path}`") });
@@ -67,9 +69,17 @@ impl ImageList {
                 .hint("render a chart first: `helm template CHART >chart.yaml`, and name `@chart.yaml`"));
         }
         let text = decode_text(&bytes).map_err(|error| invalid(&error))?;
-        let mut list = parse::list(&text).map_err(|error| invalid(&error))?;
-        for name in more(&text, path) {
-            list.images.push(Listed::parse(&name).map_err(|error| invalid(&error))?);
+        let resolved =
+            compose::resolve(&text, (path != "-").then(|| Path::new(path)), services).map_err(|error| {
+                invalid(&error)
+                    .hint("run `docker compose config` where it works, and name a file with its output")
+            })?;
+        let text = resolved.as_deref().unwrap_or(&text);
+        let mut list = parse::list(text).map_err(|error| invalid(&error))?;
+        if services == Services::Started {
+            for name in compose::built_images(text, Path::new(path), project) {
+                list.images.push(Listed::parse(&name).map_err(|error| invalid(&error))?);
+            }
         }
         if list.images.is_empty() {
             return Err(invalid(&"it names none")

@@ -68,7 +68,10 @@ pub(crate) struct SendImage {
     /// Take the images from the engine of this machine; without targets, they go into the engine here
     #[arg(long, value_name = "USER@HOST", conflicts_with_all = ["engine", "remote", "docker_options"])]
     from: Option<Destination>,
-    /// The engine of the targets: docker, podman, containerd or k3s; by default the one that runs their containers
+    /// The engine of that machine; by default the first that has the image
+    #[arg(long, value_name = "ENGINE", requires = "from")]
+    from_engine: Option<EngineKind>,
+    /// The engine of the targets: docker, podman, containerd, k3s or rke2; by default the one that runs their containers
     #[arg(long, value_name = "ENGINE", requires = "machines")]
     into: Option<EngineKind>,
     /// The namespace of their containerd, such as k8s.io

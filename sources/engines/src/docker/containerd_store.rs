@@ -224,6 +224,8 @@ impl Driver for DockerOverContainerd {
     async fn load(&self, name: &str, load: &Load) -> Result<(), LoadError> {
         // docker uses SHA-256 for all content. Images with other digests get new manifests.
         let archive = if load.is_sha256() { archive::layout } else { archive::saved };
+        let earlier =
+            self.names.image(name).await.map_err(|error| LoadError::Unavailable(error.to_string()))?;
         let mut loaded = load::send(&self.socket, name, archive(name, load)).await;
         for _ in 1..LOADS_MAX {
             match &loaded {
@@ -235,13 +237,25 @@ impl Driver for DockerOverContainerd {
             loaded = load::send(&self.socket, name, archive(name, load)).await;
         }
         // docker names an image before it unpacks it. With that name, the next attempt would count it as loaded.
-        if matches!(&loaded, Err(LoadError::Refused(error)) if is_not_unpacked(error))
-            && let Err(error) = remove_name(&self.socket, name).await
-        {
-            tracing::warn!(name, %error, "cannot remove an image that docker could not unpack; use `docker rmi`");
+        if matches!(&loaded, Err(LoadError::Refused(error)) if is_not_unpacked(error)) {
+            if let Err(error) = remove_name(&self.socket, name).await {
+                tracing::warn!(name, %error, "cannot remove an image that docker could not unpack; use `docker rmi`");
+            }
+            if let Some((Image { id, .. }, _)) = earlier
+                && id != load.target.manifest.digest
+                && let Err(error) = give_name(&self.socket, &id, name).await
+            {
+                tracing::warn!(name, %id, %error, "cannot give the earlier image its name back; use `docker tag`");
+            }
         }
         loaded
     }
+}
+
+async fn give_name(socket: &Socket, id: &Digest, name: &str) -> Result<(), SocketError> {
+    let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
+    let path = format!("/images/{id}/tag?repo={repository}&tag={tag}");
+    socket.send(Method::POST, &path, empty(), CALL_TIME_MAX).await?.accept().await.map(drop)
 }
 
 async fn remove_name(socket: &Socket, name: &str) -> Result<(), SocketError> {

@@ -32,7 +32,8 @@ impl Sandbox {
 
     fn trust(&self, arguments: &[&str]) -> Trust {
         let root = self.0.path().to_str().unwrap();
-        let line = ["trust", "reg.example.org", "--root", root].into_iter().chain(arguments.iter().copied());
+        let line =
+            ["trust", "reg.example.org:5000", "--root", root].into_iter().chain(arguments.iter().copied());
         TrustLine::try_parse_from(line).unwrap().trust
     }
 

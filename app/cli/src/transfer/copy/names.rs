@@ -6,6 +6,8 @@ use dockless_oci::{Reference, RepositoryName, Tag};
 use dockless_registry::access::Pattern;
 use dockless_sync::{ImageSet, Route};
 
+use crate::transfer::image_list::ImagePattern;
+
 /// What is copied.
 #[derive(Debug)]
 pub(super) enum Selection {
@@ -72,10 +74,9 @@ impl Selection {
         if let Some(star) = name.find('*') {
             // A path at the target replaces the one before the pattern.
             let directory = name[..star].rfind('/').filter(|_| to.is_some()).map_or(0, |at| at + 1);
-            Pattern::parse(name).map_err(usage)?;
-            let (repositories, tags) = (Pattern::parse(&name[directory..]), Pattern::parse_tags(tags));
-            let patterns = (vec![repositories.map_err(usage)?], vec![tags.map_err(usage)?]);
-            return Ok(Self::Set(ImageSet::new(patterns.0, patterns.1, &name[..directory], target)));
+            ImagePattern::parse(&source)?;
+            let ImagePattern { repositories, tags } = ImagePattern::parse(&source[directory..])?;
+            return Ok(Self::Set(ImageSet::new(vec![repositories], vec![tags], &name[..directory], target)));
         }
         let from = parse(if is_one_image { &source } else { name })?;
         let repository = match &to {
@@ -88,7 +89,7 @@ impl Selection {
         };
         let route = Route { from: from.repository, to: repository, signature_tags: None };
         let Some(image) = from.reference else {
-            return Ok(Self::Tags(route, Pattern::parse_tags(tags).map_err(usage)?));
+            return Ok(Self::Tags(route, ImagePattern::parse(&source)?.tags));
         };
         let tag = match (to.and_then(|to| to.reference), &image) {
             (Some(Reference::Tag(tag)), _) => Some(tag),

@@ -101,7 +101,8 @@ impl Run {
             let at_host =
                 |failure: Failure| Failure { message: format!("{host}: {}", failure.message), ..failure };
             let shell = self.connect(host, &|login| login()).map_err(at_host)?;
-            let remote = RemoteEngine::probe(shell, host.to_string()).map_err(at_host)?;
+            let remote =
+                RemoteEngine::probe(shell, host.to_string(), self.command.from_engine).map_err(at_host)?;
             let found = asked.map(|wanted| wanted.map_or(Ok(None), |wanted| remote.find(&wanted)));
             return Ok((found.collect::<Result<_, _>>()?, None));
         }
