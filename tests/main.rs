@@ -19,6 +19,8 @@ mod cluster;
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]
+mod contracts;
+#[cfg(test)]
 mod copy;
 #[cfg(test)]
 mod deltas;

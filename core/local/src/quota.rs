@@ -405,12 +405,14 @@ impl Quotas {
             if used + uncovered_reserved + charged > quota.bytes {
                 let unfinished =
                     state.reserved.get(pool).map_or(0, |all| all.saturating_sub(already_reserved));
-                return Err(Error::QuotaExceeded(refusal(
-                    quota,
-                    repository,
-                    used + uncovered_reserved,
-                    unfinished,
-                )));
+                let mut message = refusal(quota, repository, used + uncovered_reserved, unfinished);
+                if let bytes @ 1.. = bytes_without_image(&view, quota, repository)? {
+                    message += &format!(
+                        "; unfinished pushes to other repositories have left {}, and `dockless du` lists them",
+                        in_words(bytes)
+                    );
+                }
+                return Err(Error::QuotaExceeded(message));
             }
         }
         if let Some(id) = upload {
@@ -506,6 +508,19 @@ fn each_usage(
         })?;
     }
     Ok(())
+}
+
+/// The bytes in the repositories that share a quota with `repository`, and have layers but no image.
+fn bytes_without_image(view: &View, quota: &Quota, repository: &RepositoryName) -> Result<u64, Error> {
+    let mut bytes = 0;
+    if !quota.each {
+        each_usage(view, quota, &mut |other, usage| {
+            if usage.manifests == 0 && other != repository {
+                bytes += usage.bytes;
+            }
+        })?;
+    }
+    Ok(bytes)
 }
 
 fn refusal(quota: &Quota, repository: &RepositoryName, used: u64, unfinished: u64) -> String {

@@ -11,6 +11,7 @@ use dockless_oci::{RepositoryName, Tag};
 use dockless_spans::IndexSettings;
 
 use crate::keep::{RepositoryRules, Retention, RuleOrigin};
+use crate::signature_tag::is_signature_tag;
 
 /// How long a mirror keeps an untagged manifest that nobody pulls, and a bucket one that no object needs.
 const UNTAGGED_CACHE_KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -134,11 +135,14 @@ impl StorageSettings {
     ///
     /// The node's S3 service stores each bucket as a repository, and each object as a tag. A rule applies to such a tag
     /// only if the rule's pattern explicitly names buckets. A catch-all such as `**` does not count.
+    ///
+    /// The same goes for the tags of signatures, which move with each further signature or attestation.
     pub fn is_immutable(&self, repository: &RepositoryName, tag: &Tag) -> bool {
         self.immutable_tags.iter().any(|rule| {
             let name = repository.as_str();
             rule.repositories.matches(name)
                 && rule.tags.matches(tag.as_str())
+                && (!is_signature_tag(tag) || rule.tags.literal_prefix().starts_with("sha256-"))
                 && (!is_object_tag(tag) || rule.repositories.applies_to(name, RuleKind::Immutability))
         })
     }

@@ -20,6 +20,11 @@ pub fn signature_tags(subject: &Digest) -> Vec<Tag> {
     SUFFIXES.into_iter().filter_map(tag).collect()
 }
 
+/// Whether it is one of the [`signature_tags`] of some manifest.
+pub(crate) fn is_signature_tag(tag: &Tag) -> bool {
+    signature_subject(tag).is_some_and(|subject| signature_tags(&subject).contains(tag))
+}
+
 /// Whether cosign 2 keeps signatures under this tag.
 pub fn is_cosign_tag(tag: &Tag) -> bool {
     tag.as_str().ends_with(".sig") && signature_subject(tag).is_some()

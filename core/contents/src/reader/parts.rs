@@ -1,13 +1,12 @@
-//! Fetches the parts of an image (manifests, blobs and signatures) that this node lacks. They come from *sources*:
+//! Fetches the parts of an image (manifests, blobs and referrers) that this node lacks. They come from *sources*:
 //! other member nodes, upstream registries and container engines.
 
 use std::collections::HashMap;
 
 use dockless_fetch::RequestContext;
-use dockless_local::{Error, Missing};
+use dockless_local::{Error, Missing, signature_tags};
 use dockless_oci::manifest::{ParsedManifest, ReferenceKind};
 use dockless_oci::{Digest, ImageWalk, Index, Reference, RepositoryName};
-use dockless_trust::signatures;
 
 use super::Holder;
 use crate::reader::Reader;
@@ -55,7 +54,7 @@ impl Reader {
     }
 
     /// Fetches a manifest and its blobs. Returns the manifests to fetch next, each with a name for error messages: the
-    /// entries of an index, and the signatures that other members have.
+    /// entries of an index, and the referrers that other members have.
     async fn fetch_manifest_and_blobs(
         &self,
         context: &RequestContext,
@@ -81,15 +80,36 @@ impl Reader {
         let children = parsed.facts.references.iter().filter(|part| part.kind == ReferenceKind::Manifest);
         let mut parts: Vec<_> =
             children.map(|part| (part.digest.clone(), part_name(&index, &part.digest))).collect();
-        let signatures = self.signatures_of_members(&context.repository, &digest).await?;
+        let attachments = self.attachments_of_members(&context.repository, &digest).await?;
         parts.extend(
-            signatures.into_iter().map(|(holder, _)| (holder.clone(), format!("the signature {holder}"))),
+            attachments.into_iter().map(|(holder, _)| (holder.clone(), format!("the referrer {holder}"))),
         );
         Ok(parts)
     }
 
-    /// Learns from the other members which signatures an image has. Returns the manifests that may contain them.
-    async fn signatures_of_members(
+    /// The manifests that are attached to `image`: those under cosign's tags, and all referrers.
+    pub fn attachments(&self, repository: &RepositoryName, image: &Digest) -> Result<Vec<Holder>, Error> {
+        let mut attachments = Vec::new();
+        for tag in signature_tags(image) {
+            if let Some(digest) =
+                self.local.unrecorded.latest_target(&self.local.view()?, repository, &tag)?
+            {
+                attachments.push((digest, Some(tag)));
+            }
+        }
+        let mut after = None;
+        loop {
+            let page = self.referrers(repository, image, &[], after.as_ref())?;
+            attachments.extend(page.descriptors.into_iter().map(|referrer| (referrer.digest, None)));
+            after = page.next;
+            if after.is_none() {
+                return Ok(attachments);
+            }
+        }
+    }
+
+    /// Learns from the other members what is attached to an image.
+    async fn attachments_of_members(
         &self,
         repository: &RepositoryName,
         image: &Digest,
@@ -102,10 +122,10 @@ impl Reader {
             return Ok(Vec::new());
         }
         names.gather_referrers(repository, image).await.complete()?.0?;
-        if let Some(tag) = signatures::cosign_tag(image) {
-            names.catch_up(repository, &[Reference::Tag(tag)]).await;
-        }
-        self.signature_holders(repository, image)
+        names
+            .catch_up(repository, &Vec::from_iter(signature_tags(image).into_iter().map(Reference::Tag)))
+            .await;
+        self.attachments(repository, image)
     }
 }
 

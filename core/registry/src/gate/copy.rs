@@ -29,7 +29,7 @@ pub(super) enum Original {
 }
 
 impl<'a> Gate<'a> {
-    /// Copies a manifest from the repository `from` to `repository`, with its signatures and everything that it
+    /// Copies a manifest from the repository `from` to `repository`, with its referrers and everything that it
     /// references. Content that only sources have is fetched first.
     ///
     /// Fails with [`Error::ManifestUnknown`] if `from` does not have the manifest, and with [`Error::Denied`] if the
@@ -138,9 +138,13 @@ impl ImageCopy<'_> {
             };
             registry.pusher.commit(put).await?;
             drop(announced);
-            // Copy the manifests that contain the image's signatures, with their tags.
             let Some(levels_left) = levels_left.checked_sub(1) else { return Ok(()) };
-            for (signature, tag) in registry.views.reader.signature_holders(from, &digest)? {
+            let attached = match self.original {
+                Original::Stays => registry.views.reader.attachments(from, &digest)?,
+                // A rename comes to each manifest by itself, but the trust policy needs the signatures first.
+                Original::IsDeleted => registry.views.reader.signature_holders(from, &digest)?,
+            };
+            for (signature, tag) in attached {
                 match self.copy(signature.clone(), levels_left).await {
                     // Skip a signature that only other nodes have. Also skip a refused image that poses as a signature.
                     Err(Error::ManifestUnknown | Error::ManifestBlobUnknown(_) | Error::Denied(_)) => {
