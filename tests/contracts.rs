@@ -48,6 +48,15 @@ async fn a_tag_in_another_repository_takes_all_referrers_along() {
     for referrer in [&sbom, &remark] {
         pull(&node.client(), "production/app", referrer.manifest.digest.as_str(), referrer).await;
     }
+
+    // Each side gets an attestation that the other lacks.
+    let later = image(5);
+    node.push(&attestation_tag(&release), &later).await;
+    node.run(&["tag", "app:1", "production/app:stable"]).expect(0);
+    let path = format!("/v2/production/app/manifests/{}", attestation_tag(&release));
+    let merged = node.client().get(&path).send().await.expect(200).json();
+    let both = attestations.layers.iter().chain(&later.layers).map(Content::descriptor);
+    assert_eq!(merged["layers"], json!(Vec::from_iter(both)));
 }
 
 #[tokio::test]

@@ -132,4 +132,5 @@ pub use dockless_spans::{
 };
 pub use dockless_store::PackedTotals;
 pub use dockless_store::{Blob, BlobRead, StoreError, UploadId, UploadStatus, UploadWriter};
-pub use dockless_trust::signatures::{SIGNATURE_BYTES_MAX, merge_cosign_manifests};
+pub use dockless_trust::signatures::SIGNATURE_BYTES_MAX;
+pub use signatures::with_signatures;

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use dockless_access::Caller;
 use dockless_fetch::RequestContext;
-use dockless_local::Error;
+use dockless_local::{Error, Manifest};
 use dockless_meta::command::TagCondition;
 use dockless_meta::{Event, EventFollower};
 use dockless_oci::{Descriptor, Digest, Reference, Tag};
 use dockless_runtime::BoxFuture;
 use dockless_trust::signatures::{Artifact, merge_cosign_manifests};
 use futures_util::future::select;
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::push::{Pusher, PutDone, PutRequest};
 
@@ -27,6 +29,39 @@ const RECHECKS: [u64; 4] = [1, 2, 4, 16];
 /// The maximum number of attempts to write cosign's tag. Each failed attempt means that another signer succeeded, so
 /// this many signers can sign at once.
 const ATTEMPTS_MAX: usize = 100;
+
+#[derive(Default, Deserialize)]
+struct Layers {
+    layers: Vec<Value>,
+}
+
+/// The manifest for one of cosign's tags with the signatures or attestations of both; `None` if `current` has all.
+#[must_use]
+pub fn with_signatures(current: Option<&Manifest>, new: &Manifest) -> Option<Manifest> {
+    let Some(current) = current else { return Some(new.clone()) };
+    let layers =
+        |manifest: &Manifest| serde_json::from_slice::<Layers>(&manifest.bytes).unwrap_or_default().layers;
+    let (had, has) = (layers(current), layers(new));
+    if has.iter().all(|layer| had.contains(layer)) {
+        return None;
+    }
+    if had.iter().all(|layer| has.contains(layer)) {
+        return Some(new.clone());
+    }
+    let (like, bytes) = match merge_cosign_manifests(&current.bytes, &new.bytes) {
+        Some(merged) => (new, merged),
+        // Attestations and SBOMs, which are lists of layers too.
+        None => {
+            let mut merged: Value = serde_json::from_slice(&current.bytes).ok()?;
+            merged
+                .get_mut("layers")?
+                .as_array_mut()?
+                .extend(has.into_iter().filter(|layer| !had.contains(layer)));
+            (current, merged.to_string().into())
+        }
+    };
+    Some(Manifest { digest: Digest::sha256(&bytes), media_type: like.media_type.clone(), bytes })
+}
 
 impl Pusher {
     /// Stores cosign's manifest.

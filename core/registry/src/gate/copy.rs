@@ -7,12 +7,14 @@ use dockless_access::Action;
 use dockless_fetch::RequestContext;
 use dockless_local::{Actor, Error, Manifest};
 use dockless_meta::ImageParts;
-use dockless_meta::command::{Command, PutManifest, Rejection};
+use dockless_meta::command::{Command, PutManifest, Rejection, TagCondition};
 use dockless_oci::manifest::ReferenceKind;
-use dockless_oci::{Digest, Reference, RepositoryName};
+use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_runtime::BoxFuture;
 
 use super::Gate;
+use crate::push::PutRequest;
+use crate::signatures::with_signatures;
 
 /// The maximum depth of nested indexes.
 const DEPTH_MAX: usize = 3;
@@ -152,14 +154,33 @@ impl ImageCopy<'_> {
                     }
                     copied => copied?,
                 }
-                if let Some(tag) = tag
-                    && registry.local.view()?.tag(repository, &tag)?.is_none()
-                {
-                    registry.pusher.set_tag(repository, &tag, &signature).await?;
+                if let Some(tag) = tag {
+                    self.attach(tag, &signature).await?;
                 }
             }
             Ok(())
         })
+    }
+
+    /// Points one of cosign's tags to a copied manifest. Signatures that the tag has already stay.
+    async fn attach(&self, tag: Tag, copied: &Digest) -> Result<(), Error> {
+        let registry = self.source.registry;
+        let Some(tagged) = registry.local.view()?.tag(self.repository, &tag)? else {
+            return registry.pusher.set_tag(self.repository, &tag, copied).await.map(drop);
+        };
+        if tagged == *copied {
+            return Ok(());
+        }
+        let context = RequestContext::by_owner(self.repository);
+        let reader = &registry.views.reader;
+        let current = reader.find_manifest(&context, &Reference::Digest(tagged.clone())).await?;
+        let new = reader.find_manifest(&context, &Reference::Digest(copied.clone())).await?;
+        let Some(merged) = with_signatures(Some(&current), &new) else { return Ok(()) };
+        let request = PutRequest {
+            if_match: Some(TagCondition::MatchOneOf(vec![tagged])),
+            ..PutRequest::new(Reference::Tag(tag), &merged.media_type, merged.bytes)
+        };
+        registry.pusher.put_manifest(&context, request).await.map(drop)
     }
 
     async fn copy_blob(&self, digest: Digest) -> Result<(), Error> {

@@ -6,9 +6,8 @@ use bytes::Bytes;
 use dockless_oci::index::referrers_index;
 use dockless_oci::{Descriptor, Digest, Reference, Tag, media_type};
 use dockless_registry::scans::{REQUEST_TYPE, RESULT_TYPE};
-use dockless_registry::{Manifest, SourceError, merge_cosign_manifests, signature_subject, signature_tags};
+use dockless_registry::{Manifest, SourceError, signature_subject, signature_tags, with_signatures};
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::plan::{Part, Plan};
 use super::{Copier, Route, all, unchanged_from};
@@ -19,11 +18,6 @@ const ATTEMPTS_MAX: usize = 5;
 #[derive(Default, Deserialize)]
 struct ReferrersIndex {
     manifests: Vec<Descriptor>,
-}
-
-#[derive(Default, Deserialize)]
-struct Layers {
-    layers: Vec<Value>,
 }
 
 /// The entries of the index under a tag of the referrers tag schema; `None` if it is something else.
@@ -199,27 +193,6 @@ impl Copier {
     pub(super) fn tag_lock(&self, route: &Route, tag: &Tag) -> std::sync::Arc<tokio::sync::Mutex<()>> {
         self.tag_locks.get_or_insert_with(&(route.to.clone(), tag.clone()), 0, Default::default)
     }
-}
-
-/// cosign's manifest with the signatures of both registries; `None` if the target has all of them.
-fn with_signatures(current: Option<&Manifest>, new: &Manifest) -> Option<Manifest> {
-    let Some(current) = current else { return Some(new.clone()) };
-    let layers =
-        |manifest: &Manifest| serde_json::from_slice::<Layers>(&manifest.bytes).unwrap_or_default().layers;
-    let (had, has) = (layers(current), layers(new));
-    if has.iter().all(|layer| had.contains(layer)) {
-        return None;
-    }
-    if had.iter().all(|layer| has.contains(layer)) {
-        return Some(new.clone());
-    }
-    if let Some(merged) = merge_cosign_manifests(&current.bytes, &new.bytes) {
-        return Some(new_manifest(&new.media_type, merged));
-    }
-    // Attestations and SBOMs, which are lists of layers too.
-    let mut merged: Value = serde_json::from_slice(&current.bytes).ok()?;
-    merged.get_mut("layers")?.as_array_mut()?.extend(has.into_iter().filter(|layer| !had.contains(layer)));
-    Some(new_manifest(&current.media_type, merged.to_string().into()))
 }
 
 /// The index of the referrers tag schema with these referrers too; `None` if it has them.

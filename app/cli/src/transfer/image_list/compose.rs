@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::rc::Rc;
 
 use dockless_config::yaml::{Documents, Node};
 use dockless_runtime::disk::{RealDisk, read_file};
@@ -9,6 +10,13 @@ use dockless_runtime::{Disk as _, decode_text};
 
 /// The files that compose takes without `-f`, in its order of preference.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+
+/// The keys at the top of a compose file, besides those that begin with `x-`.
+const TOP_KEYS: [&str; 9] =
+    ["configs", "include", "models", "name", "networks", "secrets", "services", "version", "volumes"];
+
+/// The variables that add files to a project.
+const FILE_VARIABLES: [&str; 2] = ["COMPOSE_FILE", "COMPOSE_ENV_FILES"];
 
 /// The largest `.env` that is searched.
 const ENV_BYTES_MAX: usize = 1 << 20;
@@ -28,6 +36,14 @@ pub(super) enum Services {
 pub(super) struct Unresolved {
     what: &'static str,
     failure: String,
+}
+
+/// The services of a compose file; `None` for other YAML, such as the values of a chart or a pipeline of GitLab.
+pub(super) fn services(file: &Node) -> Option<&[(Rc<str>, Node)]> {
+    let is_of_compose = |key: &str| TOP_KEYS.contains(&key) || key.starts_with("x-");
+    let services = file.get("services").map_or(&[][..], Node::entries);
+    let has_project = !services.is_empty() || file.get("include").is_some();
+    (has_project && file.entries().iter().all(|(key, _)| is_of_compose(key))).then_some(services)
 }
 
 /// The text as compose resolves it; `None` if that is not needed. `path` is `None` for the standard input.
@@ -62,13 +78,9 @@ pub(super) fn resolve(
 
 /// What makes the images of a compose file depend on more than its `image` and `build` keys.
 fn beyond_the_file(file: &Node, path: Option<&Path>, wanted: Services) -> Option<&'static str> {
-    let services = file.get("services").map_or(&[][..], Node::entries);
+    let services = services(file)?;
     let any_has = |key: &str| services.iter().any(|(_, service)| service.get(key).is_some());
-    // The pipelines of GitLab have `include` too, beside their jobs.
-    let is_of_compose = |key: &str| ["include", "name", "version"].contains(&key) || key.starts_with("x-");
-    if file.get("include").is_some()
-        && (!services.is_empty() || file.entries().iter().all(|(key, _)| is_of_compose(key)))
-    {
+    if file.get("include").is_some() {
         return Some("`include`");
     }
     if any_has("extends") {
@@ -92,6 +104,10 @@ fn beyond_the_file(file: &Node, path: Option<&Path>, wanted: Services) -> Option
     let environment = read_file(&RealDisk, &path.with_file_name(".env"), ENV_BYTES_MAX).unwrap_or_default();
     if decode_text(&environment).is_ok_and(|text| text.contains("COMPOSE_")) {
         return Some("settings of compose in its `.env`");
+    }
+    let variables = dockless_config::environment().unwrap_or_default();
+    if is_default_file(path) && variables.iter().any(|(name, _)| FILE_VARIABLES.contains(&name.as_str())) {
+        return Some("further files in the variables of compose");
     }
     let mut overrides = DEFAULT_FILES.iter().map(|name| path.with_file_name(name.replace('.', ".override.")));
     (is_default_file(path) && overrides.any(|path| exists(&path))).then_some("an override file")

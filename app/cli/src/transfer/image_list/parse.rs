@@ -7,7 +7,7 @@ use dockless_oci::target::{Target, TargetError};
 use dockless_oci::{Digest, Reference, RepositoryName, Tag};
 use dockless_registry::public_name::{DOCKER, is_docker, is_host};
 
-use super::ImageList;
+use super::{ImageList, compose};
 use crate::admin_client::addresses::without_scheme;
 
 /// The keys below which operators get the images that they start.
@@ -185,12 +185,34 @@ fn yaml(text: &str) -> Result<FoundNames, ListError> {
     let mut found = FoundNames::default();
     let mut documents = Documents::new(text);
     while let Some(document) = documents.read()? {
-        found.search(&document, false)?;
+        match compose::services(&document) {
+            Some(services) => services.iter().try_for_each(|(_, service)| found.add_service(service))?,
+            None => found.search(&document, false)?,
+        }
     }
     Ok(found)
 }
 
 impl FoundNames {
+    /// Adds the images of a service of compose. Its other keys named `image`, such as a variable, mean something else.
+    fn add_service(&mut self, service: &Node) -> Result<(), ListError> {
+        let volumes = match service.get("volumes").map(|volumes| &volumes.value) {
+            Some(Value::Sequence(volumes)) => &volumes[..],
+            _ => &[],
+        };
+        let of_images =
+            volumes.iter().filter(|volume| volume.get("type").and_then(Node::text) == Some("image"));
+        for image in
+            service.get("image").into_iter().chain(of_images.filter_map(|volume| volume.get("source")))
+        {
+            self.names.extend(image_name(image)?.map(|name| (image.line, name)));
+        }
+        let mut others = Self::default();
+        others.search(service, false)?;
+        self.mentioned.extend(others.mentioned);
+        Ok(())
+    }
+
     /// Adds the names below `node`. `may_mention`: whether a key above it is one of those that mention images.
     fn search(&mut self, node: &Node, may_mention: bool) -> Result<(), ListError> {
         let children: Vec<_> = match &node.value {
@@ -255,6 +277,8 @@ mod tests {
             "---\n# Source\n---\nspec:\n  containers:\n  - image: nginx\n---\nimage: {registry: quay.io, repository: a/b, tag: 1}\n",
             "properties:\n  image: {type: string}\nimage: nginx\nvolumes:\n- image: {reference: quay.io/a/b:1}\n- image:\n",
             "image: nginx\nx: &x {registry: quay.io, repository: a/b, tag: 2}\ny: {image: {<<: *x, tag: 1}}\n",
+            "x-a: &a {image: unused}\nservices:\n  a: {<<: *a, image: nginx, environment: {image: logo.png}, \
+             volumes: [a:/a, {type: image, source: 'quay.io/a/b:1'}]}\n",
             r#"{"items":[{"image":"nginx"},{"image":"quay.io/a/b:1"}]}"#,
         ] {
             assert_eq!(read(text), "docker.io/library/nginx:latest quay.io/a/b:1", "{text}");
