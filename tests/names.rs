@@ -148,10 +148,11 @@ async fn keeper(machine: Machine, hub: Option<&Machine>, ndn_port: u16, all: &[R
     keeper
 }
 
-/// The repositories that a node stores, also those that no list shows.
+/// The repositories in which a node stores images, also those that no list shows. A member caches a public layer under
+/// any name for which it is asked.
 fn stored(machine: &Machine) -> BTreeSet<String> {
     let usage = machine.ok("du");
-    let rows = usage["repositories"].as_array().unwrap().iter();
+    let rows = usage["repositories"].as_array().unwrap().iter().filter(|row| row["manifests"] != 0);
     rows.map(|row| row["name"].as_str().unwrap().to_owned()).collect()
 }
 

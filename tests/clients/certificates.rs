@@ -205,17 +205,18 @@ fn section_the_nodes_own_ca() {
     machine.shell(&format!("{trust} --undo --yes")).ok();
     refused(&of_go[1]);
 
-    machine.shell("dockless trust 192.168.77.3 --yes").ok();
+    machine.shell("dockless trust 192.168.77.3:5000 --yes").ok();
     machine.shell(&of_go.join("\n").replace("registry.lan", "192.168.77.3")).ok();
     for other in ["registry.lan", "192.168.77.2"] {
         refused(&format!("oras repo ls {other}:5000"));
     }
-    machine.shell("dockless trust 192.168.77.3 --undo --yes").ok();
+    machine.shell("dockless trust 192.168.77.3:5000 --undo --yes").ok();
 
     // Without the copy, each program gets the flag that is printed.
-    let said: Value =
-        serde_json::from_str(&machine.shell("dockless trust 192.168.77.3 --only podman --yes --json").ok())
-            .unwrap();
+    let said: Value = serde_json::from_str(
+        &machine.shell("dockless trust 192.168.77.3:5000 --only podman --yes --json").ok(),
+    )
+    .unwrap();
     let flags = said["flags"].as_array().unwrap();
     assert_eq!(flags[of_clients.len()]["program"], "docker build");
     for (flag, line) in flags.iter().zip(of_clients) {

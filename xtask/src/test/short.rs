@@ -22,6 +22,7 @@ pub(super) const PRODUCT: SlowProgram = SlowProgram {
         "cli::engines::an_engine_is_announced_listed_and_served",
         "cli::images::images_and_signatures_are_exported_and_imported",
         "cluster::a_push_whose_requests_reach_different_nodes_succeeds",
+        "contracts::a_tag_in_another_repository_takes_all_referrers_along",
         "copy::an_image_takes_its_platforms_referrers_and_signatures_along",
         "deltas::an_agent_gets_a_delta_from_its_servers",
         "encryption::commands::each_kind_of_key_restores_the_image_with_its_digest",

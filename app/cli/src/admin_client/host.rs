@@ -8,6 +8,9 @@ use dockless_config::failure::InvalidArgument;
 /// The port of a name without one, as for docker and in the names of images.
 const PORT_DEFAULT: u16 = 443;
 
+/// For a failed connection to that port.
+pub(crate) const USUAL_PORT_HINT: &str = "a node usually has another port: write HOST:5000";
+
 /// A host and port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Host {

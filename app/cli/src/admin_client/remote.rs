@@ -12,7 +12,7 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::{AdminClient, unreachable};
-use crate::admin_client::host::Host;
+use crate::admin_client::host::{Host, USUAL_PORT_HINT};
 use crate::admin_client::logins::{self, ClientFiles};
 
 /// The time limit for connecting, including the TLS handshake. Short, because a user waits for it.
@@ -93,7 +93,7 @@ impl AdminClient {
             let stream = stream.map_err(|error| {
                 let failure = unreachable(&place, &error.to_string());
                 if remote.host.has_default_port() {
-                    return failure.hint("a node usually has another port: write HOST:5000");
+                    return failure.hint(USUAL_PORT_HINT);
                 }
                 failure
             })?;

@@ -12,7 +12,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
 
-use crate::admin_client::host::Host;
+use crate::admin_client::host::{Host, USUAL_PORT_HINT};
 
 /// The time limit for connecting, including the TLS handshake. Short, because a user waits for it.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
@@ -27,8 +27,12 @@ pub(super) async fn certificates(
     let unreachable = |message: String| Failure { exit: Exit::Unreachable, message, hint: None };
     let shake = async {
         let connection = dockless_http::connect(&format!("https://{host}")).await.map_err(|error| {
-            unreachable(format!("cannot connect to {host}: {error}"))
-                .hint("start the node with `--listen` on an address that this machine reaches")
+            let hint = if host.has_default_port() {
+                USUAL_PORT_HINT
+            } else {
+                "start the node with `--listen` on an address that this machine reaches"
+            };
+            unreachable(format!("cannot connect to {host}: {error}")).hint(hint)
         })?;
         let stream = TlsConnector::from(Arc::new(config))
             .connect(server_name(host)?, connection)
